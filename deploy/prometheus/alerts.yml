@@ -30,6 +30,20 @@ groups:
         annotations:
           summary: The aegis-updates daemons have no leader
           description: The databases keep running, but plans cannot progress. Run `aegis-updates status` on any host to list the unreachable daemons.
+      # Every daemon exports this gauge, so it is absent both if all targets are down and if they are gone.
+      - alert: AegisUpdatesAllDaemonsDown
+        expr: absent(aegis_updates_has_leader)
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: Prometheus receives no metrics from any aegis-updates daemon
+          description: Run `systemctl status aegis-updates` on each host. If the daemons are running, check the scrape targets and their token.
+      - alert: AegisUpdatesHistoryDiverged
+        expr: max(aegis_updates_history_diverged) > 0
+        labels: { severity: page }
+        annotations:
+          summary: The aegis-updates daemons have different histories
+          description: The databases keep running, but no plan runs. Run `aegis-updates status` and follow docs/runbooks/diverged-history.md.
       - alert: AegisUpdatesDaemonDown
         expr: up{job="aegis-updates"} == 0
         for: 5m
@@ -58,6 +72,12 @@ groups:
         annotations:
           summary: "{{ $labels.node }} is low on disk space for releases and previous binaries"
           description: Free up disk space. A roll does not start if a host has too little.
+      - alert: AegisUpdatesCertificateExpiring
+        expr: aegis_updates_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        labels: { severity: ticket }
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate at {{ $labels.instance }} expires within 30 days, or has expired"
+          description: Run `aegis-updates status` on that host and follow docs/runbooks/expired-certificate.md.
       - alert: AegisUpdatesCertificateEnds
         expr: aegis_updates_certificate_expiry_seconds < 14 * 86400
         labels: { severity: ticket }

@@ -3,6 +3,7 @@
 //!
 //! To regenerate the reference pages, run these tests with `UPDATE_DOCS=1`.
 
+mod alerts;
 mod commands;
 mod completions;
 mod configuration;

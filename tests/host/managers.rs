@@ -333,13 +333,14 @@ fn shipped_configurations_are_valid() {
     let prometheus = deploy.join("prometheus/prometheus.yml");
     let prometheus = prometheus.display().to_string();
     let alerts = prometheus.replace("prometheus.yml", "alerts.yml");
+    let promtool = std::env::var("TESTED_PROMTOOL").unwrap_or_else(|_| "promtool".to_owned());
     for (program, arguments) in [
         ("haproxy", vec!["-c", "-f", haproxy.to_str().unwrap()]),
         ("nginx", vec!["-t", "-q", "-c", &nginx]),
         ("node", vec!["-e", &script]),
-        ("promtool", vec!["check", "rules", &alerts]),
+        (promtool.as_str(), vec!["check", "rules", &alerts]),
         (
-            "promtool",
+            promtool.as_str(),
             vec!["check", "config", "--syntax-only", &prometheus],
         ),
     ] {

@@ -30,11 +30,10 @@ const SUITES: [&str; 13] = [
 ];
 
 /// A skip is allowed in CI if its reason contains one of these.
-const ALLOWED_SKIPS: [&str; 6] = [
+const ALLOWED_SKIPS: [&str; 5] = [
     // Installing these packages starts a server, and Prometheus would take the database's port.
     "needs nginx",
     "needs prometheus",
-    "needs promtool",
     // These depend on the machine's privileges and file system, not on a package. "leave to"
     // matches a missing permission to mount or trace.
     "needs root",

@@ -30,6 +30,7 @@ mod databases;
 mod old_etcd;
 mod packages;
 mod pm2;
+mod promtool;
 mod python;
 mod rocksdb;
 mod shell;

@@ -10,7 +10,7 @@ use crate::executables::{SeedCount, build_replay};
 use crate::rocksdb::cache_home;
 use crate::setup::{BuildEnv, FEATURES};
 use crate::shell::{Failure, cargo, log, run, succeeds};
-use crate::{counts, old_etcd, packages, real_aegis, setup};
+use crate::{counts, old_etcd, packages, promtool, real_aegis, setup};
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     if let Some(argument) = arguments.first() {
@@ -29,12 +29,14 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     // Some tests run the real database, `aegis-server`.
     let servers = real_aegis::ensure_servers(&build_env)?;
     let old_etcd = old_etcd::program().map(|program| (old_etcd::ENV_VAR, program));
+    let promtool = promtool::program()?;
     if !ensure_nextest() {
         log("nextest is unavailable, so there are no timeouts, test groups or counts per suite");
         return run(build_env
             .cargo()
             .env(real_aegis::ENV_VAR, servers)
             .envs(old_etcd)
+            .env(promtool::ENV_VAR, promtool)
             .args(["test", "--workspace", "--all-targets"])
             .args(FEATURES));
     }
@@ -49,6 +51,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         .cargo()
         .env(real_aegis::ENV_VAR, servers)
         .envs(old_etcd)
+        .env(promtool::ENV_VAR, promtool)
         .args(["nextest", "run", "--workspace", "--no-fail-fast"])
         .args(FEATURES));
     // Print the counts even if tests failed. The test failure is still the error that is returned.
