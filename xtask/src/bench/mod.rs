@@ -37,7 +37,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     let mut rows = vec![etcd_roll_row(&suite)?];
     rows.extend(failover_rows(&suite)?);
     rows.extend(cost_rows(&suite)?);
-    // These write gigabytes, after which a virtual disk can stall any sync for over 100 ms.
+    // These free gigabytes of memory, after which a virtual machine can stall any sync for 200 ms.
     rows.extend(conversion_rows(&suite)?);
     rows.extend(rotation_rows(&suite)?);
     print!("{}", format_table(&rows));
@@ -94,7 +94,7 @@ fn conversion_rows(suite: &Benchmarks) -> Result<Vec<Row>, Failure> {
 }
 
 fn etcd_roll_row(suite: &Benchmarks) -> Result<Row, Failure> {
-    let etcd = suite.run_daemon_benchmark("measure::etcd_roll::etcd_roll", &[("N", "11")])?;
+    let etcd = suite.run_daemon_benchmark("measure::etcd_roll::etcd_roll", &[])?;
     Ok(Row {
         label: "Longest write pause in an etcd roll".to_owned(),
         ours: find_value(&etcd, "rolled_us")? / 1_000.0,
