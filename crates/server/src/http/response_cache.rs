@@ -18,26 +18,27 @@ use super::error::Problem;
 use super::route::Route;
 
 const CACHE_TTL: Duration = Duration::from_secs(1);
-/// The routes that the page polls. Their responses must not depend on the caller.
+/// The routes that the page polls. Their responses may depend on the caller's role, but not on its
+/// name.
 const PATHS: [&str; 5] = ["/summary", "/journal", "/plans", "/plans/{id}", "/releases"];
 
 /// A response and the time at which it was computed. Empty while it is being computed.
 type CacheEntry = Arc<OnceCell<(Instant, Response<Bytes>)>>;
 
-/// The cached and in-progress responses, by path and query.
+/// The cached and in-progress responses, by role, path and query.
 #[derive(Default)]
 pub struct ResponseCache(Mutex<BTreeMap<String, CacheEntry>>);
 
 impl ResponseCache {
-    /// Evicts expired entries and returns the entry for `uri`.
-    fn entry(&self, uri: String) -> CacheEntry {
+    /// Evicts expired entries and returns the entry for `key`.
+    fn entry(&self, key: String) -> CacheEntry {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         entries.retain(|_, entry| match entry.get() {
             Some((computed_at, _)) => computed_at.elapsed() < CACHE_TTL,
             // Keep an unfinished entry while a request is waiting for it.
             None => Arc::strong_count(entry) > 1,
         });
-        Arc::clone(entries.entry(uri).or_default())
+        Arc::clone(entries.entry(key).or_default())
     }
 }
 
@@ -49,7 +50,8 @@ pub async fn handle(route: &Route, call: Call, body: Body) -> HandlerResult {
     if !(allows_cached && route.method == Method::GET && PATHS.contains(&route.path)) {
         return (route.handle)(call, body).await;
     }
-    let entry = call.api.response_cache.entry(call.uri.to_string());
+    let key = format!("{} {}", call.principal.role(), call.uri);
+    let entry = call.api.response_cache.entry(key);
     let compute_response = || async move {
         let handle = (route.handle)(call, body).await;
         let (head, body) = handle.unwrap_or_else(Problem::into_response).into_parts();
