@@ -112,15 +112,20 @@ pub fn bearer(headers: &HeaderMap) -> Result<Option<Secret>, Problem> {
     Ok(Some(Secret::from(secret.trim())))
 }
 
-/// Rechecks the caller of a long-running request, such as an event stream. Returns `None` once its
-/// token has expired or been revoked.
-pub fn check_still_valid(principal: &Principal, state: &State, own_wall_ms: u64) -> Option<()> {
-    let Principal::Token { id, .. } = principal else {
+/// Authenticates a long-running request again, such as an event stream. Returns `None` once a new
+/// request with the same headers would be rejected. Checking the token's name is not enough,
+/// because a rotated or recreated token keeps its name.
+pub fn check_still_valid(
+    api: &ApiState,
+    caller: &Principal,
+    headers: &HeaderMap,
+    state: &State,
+) -> Option<()> {
+    if !matches!(caller, Principal::Token { .. }) {
         return Some(());
-    };
-    let now_wall_ms = own_wall_ms.max(state.head.clock.wall_ms);
-    let token = state.tokens.get(id)?;
-    token.is_valid_at(now_wall_ms).then_some(())
+    }
+    let current = principal(api, ListenerKind::Network, headers, state).ok()?;
+    (current.role() == caller.role()).then_some(())
 }
 
 fn find_token<'a>(hash: &Digest, state: &'a State) -> Option<&'a Token> {

@@ -12,20 +12,18 @@ use std::time::Duration;
 use aegis_updates_api::journal::{Event, JournalCursor};
 use aegis_updates_api::member::{Consistency, Order};
 use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::journal::family::Family;
 use aegis_updates_core::journal::record::Record;
 use aegis_updates_core::plans::plan::Plan;
 use axum::body::{Body, Bytes};
-use axum::http::{HeaderValue, Response, header};
+use axum::http::{HeaderMap, HeaderValue, Response, header};
 use futures_util::stream;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
 use super::journal::family;
-use super::session;
 use crate::control::watcher::Watcher;
 use crate::http::call::Call;
 use crate::http::error::Problem;
@@ -54,8 +52,8 @@ struct Events(EventStream);
 struct EventStream {
     api: Arc<ApiState>,
     principal: Principal,
-    /// The hash of the session cookie, if a browser opened the stream.
-    cookie: Option<Digest>,
+    /// The request's headers, which carry the token or the session cookie.
+    headers: HeaderMap,
     /// The plan to follow. Without one, the stream has no end.
     plan: Option<PlanId>,
     family: Option<Family>,
@@ -117,7 +115,7 @@ fn open_stream(
     })?;
     Ok(Events(EventStream {
         applied: call.api.core.watch_applied(),
-        cookie: session::authenticating_cookie(&call.headers),
+        headers: call.headers,
         api: call.api,
         principal: call.principal,
         plan,
@@ -191,15 +189,11 @@ impl EventStream {
     /// next log entry copy it.
     async fn read_page(&mut self) -> Option<bool> {
         let core = Arc::clone(&self.api.core);
-        // Close the stream if the browser session has ended.
-        if let Some(cookie) = &self.cookie {
-            self.api.sessions.token(cookie, core.wall_ms())?;
-        }
         // Check whether the plan has ended before reading the journal, so that its last records
         // cannot be missed.
         let final_status = {
             let state = core.read(Consistency::Local).await.ok()?.state;
-            auth::check_still_valid(&self.principal, &state, core.wall_ms())?;
+            auth::check_still_valid(&self.api, &self.principal, &self.headers, &state)?;
             match self.plan {
                 Some(id) => {
                     let status = &state.plans.get(&id)?.status;
@@ -215,6 +209,8 @@ impl EventStream {
         if let Some(last) = records.last() {
             self.after = Some((last.index, last.ordinal));
             let state = core.read(Consistency::Local).await.ok()?.state;
+            // These records may be newer than the state that was checked above.
+            auth::check_still_valid(&self.api, &self.principal, &self.headers, &state)?;
             let plan = self.plan.and_then(|id| state.plans.get(&id));
             let matching = records.iter().map(Arc::as_ref);
             let matching = matching.filter(|record| match plan {
