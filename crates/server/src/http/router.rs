@@ -12,7 +12,7 @@ use aegis_updates_core::access::principal::Principal;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{FromRequestParts as _, RawPathParams, Request, State};
-use axum::http::{HeaderMap, HeaderValue, Response};
+use axum::http::{HeaderMap, HeaderValue, Response, Uri};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::routing::{MethodFilter, get, on};
 use tokio::time::Instant;
@@ -189,8 +189,13 @@ async fn not_found() -> Response<Body> {
         .into_response()
 }
 
-async fn not_allowed() -> Response<Body> {
-    Kind::MethodNotAllowed
-        .problem("this route does not support the request method")
-        .into_response()
+async fn not_allowed(uri: Uri) -> Response<Body> {
+    let message = match uri.path().strip_prefix(PREFIX) {
+        // These routes take precedence over the route for a cache key.
+        Some("/cache/events" | "/cache/invalidations") => {
+            "the cache keys `events` and `invalidations` are reserved"
+        }
+        _ => "this route does not support the request method",
+    };
+    Kind::MethodNotAllowed.problem(message).into_response()
 }
