@@ -20,8 +20,8 @@ use tokio::time::Instant;
 use super::call::{self, Call, HandlerResult, Query};
 use super::error::Problem;
 use super::error_kind::Kind;
-use super::middleware::auth;
 use super::middleware::auth::ListenerKind;
+use super::middleware::{auth, freshness};
 use super::route::Route;
 use super::routes::{
     artifacts, cache, cluster, compat, edit, epochs, events, export, holds, journal, members,
@@ -115,17 +115,14 @@ async fn dispatch(api: Arc<ApiState>, route: &Route, request: Request) -> Handle
     if uses_cookie {
         api.allowed_hosts.check(&parts.headers)?;
     }
-    let state_read = api.core.read(Consistency::Local).await?;
-    let principal = auth::principal(&api, listener_kind, &parts.headers, &state_read.state);
-    let principal = principal.or_else(|problem| {
-        let is_for_replacement = ["/epochs", "/admins/replacements"].contains(&route.path);
-        let approver = auth::recently_revoked_approver(&api, &parts.headers, &state_read.state);
-        approver.filter(|_| is_for_replacement).ok_or(problem)
-    });
-    drop(state_read);
+    let principal = authenticate(&api, route, &listener_kind, &parts.headers).await;
     // Apply the rate limit before returning an authentication error, so that failures count too.
     api.check_rate_limit(principal.as_ref().ok())?;
-    let principal = principal?;
+    let mut principal = principal?;
+    if !freshness::MONITORING_PATHS.contains(&route.path) {
+        freshness::check(&api, &principal).await?;
+        principal = authenticate(&api, route, &listener_kind, &parts.headers).await?;
+    }
     authorize(&principal, route)?;
     if route.is_write() && uses_cookie {
         session::check_same_origin(&parts.headers)?;
@@ -154,7 +151,29 @@ async fn dispatch(api: Arc<ApiState>, route: &Route, request: Request) -> Handle
         reason,
         idempotency_key: None,
     };
-    response_cache::handle(route, call, body).await
+    if call.query.text("wait").is_none() {
+        return response_cache::handle(route, call, body).await;
+    }
+    // A long poll can outlast its token, so check again before disclosing the result.
+    let (api, headers) = (Arc::clone(&call.api), call.headers.clone());
+    let response = (route.handle)(call, body).await;
+    authenticate(&api, route, &listener_kind, &headers).await?;
+    response
+}
+
+/// Identifies the caller from this member's copy of the tokens.
+async fn authenticate(
+    api: &ApiState,
+    route: &Route,
+    listener_kind: &ListenerKind,
+    headers: &HeaderMap,
+) -> Result<Principal, Problem> {
+    let state = api.core.read(Consistency::Local).await?.state;
+    auth::principal(api, listener_kind.clone(), headers, &state).or_else(|problem| {
+        let is_for_replacement = ["/epochs", "/admins/replacements"].contains(&route.path);
+        let approver = auth::recently_revoked_approver(api, headers, &state);
+        approver.filter(|_| is_for_replacement).ok_or(problem)
+    })
 }
 
 fn authorize(principal: &Principal, route: &Route) -> Result<(), Problem> {

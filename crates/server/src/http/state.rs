@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::error::Problem;
 use super::error_kind::Kind;
 use super::middleware::allowed_hosts::AllowedHosts;
+use super::middleware::freshness::Confirmation;
 use super::middleware::limiter::Limiter;
 use super::response_cache::ResponseCache;
 use super::routes::session::Sessions;
@@ -48,6 +49,7 @@ pub struct ApiState {
     pub(super) response_cache: ResponseCache,
     pub(super) allowed_hosts: AllowedHosts,
     pub(super) sessions: Sessions,
+    pub(super) confirmation: Confirmation,
     limiter: Mutex<Limiter>,
     started: Instant,
 }
@@ -76,6 +78,7 @@ impl ApiState {
             response_cache: ResponseCache::default(),
             allowed_hosts,
             sessions: Sessions::default(),
+            confirmation: Confirmation::default(),
             limiter: Mutex::new(limiter),
             started: Instant::now(),
         })

@@ -57,7 +57,7 @@ pub fn principal(
             return Err(unauthorized("the request has no token"));
         }
     };
-    if has_stale_tokens(api) {
+    if api.core.consensus().removed {
         // A 503, so that clients fail over to another member.
         let remedy = "this member's copy of the tokens is out of date, so it accepts none; use another member, or this host's control socket";
         return Err(Problem::from(Unavailable::NoLeader).help(remedy));

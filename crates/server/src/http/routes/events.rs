@@ -28,7 +28,7 @@ use crate::control::watcher::Watcher;
 use crate::http::call::Call;
 use crate::http::error::Problem;
 use crate::http::error_kind::Kind;
-use crate::http::middleware::auth;
+use crate::http::middleware::{auth, freshness};
 use crate::http::parameters::FAMILY;
 use crate::http::route::{EVENTS, Respond, ResponseSpec, SchemaRef, routes};
 use crate::http::state::{ApiState, WATCHERS_MAX, WATCHERS_PER_PRINCIPAL_MAX};
@@ -189,6 +189,7 @@ impl EventStream {
     /// next log entry copy it.
     async fn read_page(&mut self) -> Option<bool> {
         let core = Arc::clone(&self.api.core);
+        freshness::check(&self.api, &self.principal).await.ok()?;
         // Check whether the plan has ended before reading the journal, so that its last records
         // cannot be missed.
         let final_status = {
