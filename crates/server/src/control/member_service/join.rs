@@ -10,9 +10,9 @@ use std::time::Duration;
 use aegis_updates_core::base::address::host_of;
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::base::version;
-use aegis_updates_core::state_machine::commands::Command;
+use aegis_updates_core::state_machine::commands::{Command, JoinCluster};
 use aegis_updates_core::state_machine::refusal::{Refusal, UnsupportedMember};
-use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_core::state_machine::state::{Reply, State};
 use aegis_updates_raft::network::{JOIN, PeerIdentity};
 use aegis_updates_raft::store;
 
@@ -67,7 +67,7 @@ impl MemberService {
         }
         let write_request = self
             .replica
-            .member_request(Command::JoinCluster(request.joiner));
+            .member_request(Command::JoinCluster(request.joiner.clone()));
         let joined = self.replica.submit(write_request).await;
         let (member, incarnation, cluster) = match joined.map(|written| written.reply) {
             Ok(Reply::Joined {
@@ -95,6 +95,9 @@ impl MemberService {
             let why = "this member cannot determine the current signing CA".to_owned();
             return JoinResponse::NoAuthority(why);
         };
+        if !may_issue(&self.replica.state(), &request.joiner) {
+            return JoinResponse::NotAdmitted(WriteError::Refused(Refusal::BadJoinToken));
+        }
         let now = self.wall_time();
         match authority.issue(
             &request.csr_pem,
@@ -134,4 +137,23 @@ impl MemberService {
             "failed to reach a member that has the CA key: {last_error}"
         ))
     }
+}
+
+/// Returns whether an admitted host may receive a certificate. The state machine recognizes a retry
+/// by its nonce, so the token, the key and the address are checked here.
+fn may_issue(state: &State, joiner: &JoinCluster) -> bool {
+    // A reusable token has one record of its own and one per use. Skip other hosts' uses.
+    let own_use = format!("{}/{}", joiner.nonce, joiner.node);
+    let mut records = state
+        .tokens
+        .values()
+        .filter(|token| {
+            token.hash == joiner.token && (!token.is_spent() || token.id.ends_with(&own_use))
+        })
+        .peekable();
+    records.peek().is_some()
+        && records.all(|token| token.is_valid_at(state.head.clock.wall_ms))
+        && state.nodes.get(&joiner.node).is_some_and(|node| {
+            node.peer == joiner.peer && node.key.is_none_or(|key| Some(key) == joiner.key)
+        })
 }
