@@ -223,15 +223,46 @@ async fn response_cache_is_opt_in_authenticated_and_expires() {
     assert_eq!(count_plans(viewer, cache_header).await, Some(0));
     let cached_at = Instant::now();
     server.send_as_admin("POST", "/plan", &plan_body()).await;
-    // Another role gets the cached response, unless the test was so slow that it has expired.
-    let operator_count = count_plans(Some(Role::Operator), cache_header).await;
+    // The same role gets the cached response, unless the test was so slow that it has expired.
+    let cached_count = count_plans(viewer, cache_header).await;
     assert!(
-        operator_count == Some(0) || started.elapsed() >= max_age,
-        "{operator_count:?}"
+        cached_count == Some(0) || started.elapsed() >= max_age,
+        "{cached_count:?}"
     );
+    // Another role never gets it.
+    let operator_count = count_plans(Some(Role::Operator), cache_header).await;
+    assert_eq!(operator_count, Some(1));
     // The cache serves neither an unauthenticated caller nor a request without the header.
     assert_eq!(count_plans(None, cache_header).await, None);
     assert_eq!(count_plans(viewer, None).await, Some(1));
     sleep_until(cached_at + max_age).await;
     assert_eq!(count_plans(viewer, cache_header).await, Some(1));
+}
+
+#[tokio::test]
+async fn rotating_token_closes_its_streams() {
+    let server = TestServer::new();
+    let bearer = format!("Bearer {}", secret_of(Role::Viewer));
+    let request = Request::get(format!("{PREFIX}/journal/events"))
+        .header("authorization", bearer)
+        .body(Body::empty())
+        .expect("valid request");
+    let opened = router(&server.api)
+        .oneshot(request)
+        .await
+        .expect("infallible");
+    assert_eq!(opened.status(), StatusCode::OK);
+    server
+        .send_as_admin("POST", "/tokens/viewer-1/rotate", &json!({}))
+        .await;
+    assert!(opened.into_body().frame().await.is_none());
+}
+
+#[tokio::test]
+async fn reserved_cache_keys_are_rejected_by_name() {
+    let server = TestServer::new();
+    for path in ["/cache/events", "/cache/invalidations"] {
+        let body = server.send_as_admin("PUT", path, &json!({})).await.body;
+        assert!(body.to_string().contains("reserved"), "{body}");
+    }
 }
