@@ -37,6 +37,7 @@ mod release_archives;
 mod release_upload;
 mod roll_safeguards;
 
+mod certificates;
 mod checks_and_hooks;
 mod database_outage;
 mod failure_classes;

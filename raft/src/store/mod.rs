@@ -13,6 +13,7 @@ mod columns;
 mod database;
 mod disk;
 mod identity;
+pub mod inspect;
 mod log;
 mod open;
 mod recover;

@@ -240,7 +240,7 @@ async fn diagnose(config: &Config, path: &Path) -> Diagnosis {
 
 /// Runs `doctor` again in the unit's sandbox. Returns `None` if it could not start there.
 fn diagnose_in_sandbox(unit: &DaemonUnit, path: &Path) -> Option<Diagnosis> {
-    let mut command = unit.sandboxed_command();
+    let mut command = unit.sandboxed_command().ok()?;
     command.arg(format!(
         "--unit=aegis-updates-doctor-{}",
         std::process::id()

@@ -300,6 +300,9 @@ fn report_bootstrap_error(error: setup::Error) -> Exit {
         setup::Error::Refused(_) | setup::Error::Member { .. } | setup::Error::Owned { .. } => {
             Exit::Refused
         }
+        setup::Error::Directories(error) if setup::is_address_error(&error.source) => {
+            Exit::Configuration
+        }
         setup::Error::Origins(_) => Exit::Configuration,
         setup::Error::Unreachable(_) => Exit::Unavailable,
         setup::Error::Identity(_)

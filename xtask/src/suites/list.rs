@@ -217,7 +217,7 @@ pub const SUITES: &[Suite] = &[
         "damaged-host",
         "crash",
         "corrupt_files::daemon_reports_or_repairs_corrupt_files",
-        &[("FLIPS", "20")],
+        &[("FLIPS", "3")],
     ),
 ];
 

@@ -107,6 +107,11 @@ pub trait StatusService {
     /// Returns this member's cluster, node name, address and CA fingerprint.
     fn identity(&self) -> Identity;
 
+    /// Returns when the certificates that this member uses expire.
+    fn certificate_expiries(&self) -> super::certificate_expiry::Expiries {
+        super::certificate_expiry::Expiries::default()
+    }
+
     /// Returns the inputs to the liveness and readiness probes.
     fn readiness(&self) -> Readiness;
 

@@ -129,6 +129,7 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
         "stored files",
         (!unusable.is_empty()).then(|| unusable.join("; ")),
     );
+    report("certificate expiry", super::certificates::check(config));
     let identity = identity.ok().flatten();
     let cluster = identity.as_ref().map(|identity| identity.cluster.clone());
     let installed = config.database.install();
@@ -426,6 +427,12 @@ async fn check_quorum(config: &Config) -> Option<String> {
     let cluster: Cluster = client.get("/cluster").await.ok()?;
     let stale_for = Millis(cluster.stale_ms?);
     (stale_for > RECONNECT_GRACE).then(|| {
+        if super::certificates::is_member_expired(config) {
+            return format!(
+                "no contact with a majority of the members for {stale_for}, because this member's \
+                 certificate has expired. Follow docs/runbooks/expired-certificate.md"
+            );
+        }
         format!(
             "no contact with a majority of the members for {stale_for}. Start the daemons on the other \
              hosts. If most hosts are permanently lost, stop this daemon and run \

@@ -9,7 +9,9 @@
 
 pub mod adopt;
 pub mod bootstrap;
+mod certificates;
 mod clone_check;
+mod damage;
 mod data_directory;
 pub mod data_helper;
 mod disk_monitor;
@@ -17,6 +19,7 @@ pub mod doctor;
 mod error;
 pub mod host;
 mod identity;
+mod join_checks;
 pub mod leave;
 mod listeners;
 mod local_host;

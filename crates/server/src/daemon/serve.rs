@@ -81,6 +81,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     let dirs = DataDirectory::of(&config);
     stored_format::prepare(&config).map_err(Error::Format)?;
     dirs.create().map_err(Error::Files)?;
+    super::damage::check_before_start(&config)?;
     let mut identity = identity(&config, &options).await?;
     clone_check::check(&config, &identity).await?;
     let is_claimed = ownership::claim(&config, &identity.cluster).map_err(Error::Marker)?;
@@ -88,6 +89,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     // The ledger is the host agent's durable record of its progress.
     let ledger = ledger_file::LedgerFile::new(&dirs.ledger, &dirs.supervisor);
     let initial_ledger = ledger.load(&config.node.name).map_err(Error::Ledger)?;
+    super::certificates::renew_if_expired(&config, &identity);
     let listeners = Listeners::bind(&config).await?;
     // Use the ledger's last readiness until the first probe, so that a daemon restart does not
     // affect the load balancer.
@@ -106,7 +108,8 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     let (fatal, mut fatal_errors) = fatal();
     let path = &options.config_path;
     let control =
-        start_control_plane(&config, path, &dirs, &identity, &readiness_switch, fatal).await?;
+        start_control_plane(&config, path, &dirs, &identity, &readiness_switch, fatal).await;
+    let control = control.map_err(|error| super::damage::explain(&config, error))?;
     let (stop_sender, stop_receiver) = watch::channel(false);
     let (mut background_tasks, mut servers) = (JoinSet::new(), JoinSet::new());
     let shutdown = CancellationToken::new();
@@ -125,6 +128,8 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     ));
     background_tasks
         .spawn(readiness_switch.remember_balancers(dirs.data_dir.join("balancers.json")));
+    let disk_monitor = super::disk_monitor::run(control.replica.clone(), dirs.clone());
+    background_tasks.spawn(disk_monitor);
     clone_check::record_address(&config);
     background_tasks.spawn(super::reload::warn_of_unapplied_keys(path.clone()));
     background_tasks.spawn({
@@ -170,6 +175,9 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
         result = complete_bootstrap(&config, &control.replica, &mut identity) => result,
         () = shutdown_signal() => Ok(()),
     };
+    if outcome.is_err() {
+        super::disk_monitor::report_before_exit(&control.replica, &dirs).await;
+    }
     // The order matters: stop accepting requests, stop making decisions, then give up leadership
     // and close the store.
     shutdown.cancel();

@@ -412,7 +412,10 @@ async function listen() {
 async function look() {
   const summary = await read("/summary");
   const live = summary.progress?.plan;
-  const steps = await followed(live, summary.nodes.length > NODES_SHOWN);
+  const steps = await followed(live, summary.nodes.length > NODES_SHOWN).catch((error) => {
+    if (error.status !== 503) throw error;
+    return followed(undefined, false);
+  });
   showHeader(summary);
   $("link").href = `#${live ?? ""}`;
   showWaits(summary);

@@ -125,6 +125,7 @@ impl Probes {
             host: core.local_host_view(),
             wall_ms: core.wall_ms(),
             certificate_expiry_ms: certificate_expiry.and_then(unix_ms),
+            certificates: core.certificate_expiries(),
             cache_hit_ratio: self.api.cache.hit_ratio(),
             failed_receivers: core.failed_receivers(),
             consensus,

@@ -34,6 +34,8 @@ catalog! {
         QUORUM_ACK_AGE "quorum_ack_age_seconds" []
             "Time since a majority last acknowledged the leader. Absent if unknown";
         APPLIED_INDEX "applied_index" [] "Last Raft log entry that this daemon applied";
+        CERTIFICATE_EXPIRY_TIMESTAMP "certificate_expiry_timestamp_seconds" ["certificate"]
+            "Unix time at which the `ca`, `member` or `api` certificate, or its chain, expires";
         CERTIFICATE_EXPIRY "certificate_expiry_seconds" []
             "Time until the API certificate expires. Absent without TLS";
         TOKEN_EXPIRY "token_expiry_seconds" [] "Time until the next valid token expires, excluding join tokens";

@@ -30,6 +30,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use self::catalog::Metric;
+use crate::control::certificate_expiry::Expiries;
 
 /// The media type of the rendered metrics.
 pub const PROMETHEUS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -49,6 +50,7 @@ pub struct ScrapeInput {
     pub wall_ms: u64,
     /// When the API certificate expires, in Unix milliseconds.
     pub certificate_expiry_ms: Option<u64>,
+    pub certificates: Expiries,
     pub cache_hit_ratio: f64,
     pub failed_receivers: Vec<&'static str>,
 }
@@ -141,6 +143,11 @@ fn add_daemon(scrape: &mut Scrape, state: &State, input: &ScrapeInput) {
     scrape.gauge(
         &catalog::CERTIFICATE_EXPIRY,
         input.certificate_expiry_ms.map(remaining),
+    );
+    let certificates = input.certificates.by_label();
+    scrape.gauges(
+        &catalog::CERTIFICATE_EXPIRY_TIMESTAMP,
+        certificates.map(|(label, at_ms)| ([label.to_owned()], seconds(at_ms))),
     );
     // Join tokens are short-lived by design, and would keep the expiry alert firing.
     let tokens = state.tokens.values();

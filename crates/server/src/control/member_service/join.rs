@@ -45,7 +45,7 @@ impl MemberService {
         match from {
             PeerIdentity::Anonymous => self.forward_join(request).await,
             PeerIdentity::Member(_) => {
-                JoinResponse::NoAuthority("this member does not have the CA key".to_owned())
+                JoinResponse::NoAuthority("the CA has expired, or its key is missing".to_owned())
             }
         }
     }

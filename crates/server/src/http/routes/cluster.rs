@@ -95,7 +95,8 @@ async fn summary(call: Call) -> Result<Summary, Problem> {
         peer_error: consensus.lost,
         wall_ms: core.wall_ms(),
     };
-    Ok(Summary::new(&state_read, inputs))
+    let expiries = core.certificate_expiries();
+    Ok(expiries.annotate(Summary::new(&state_read, inputs), core.wall_ms()))
 }
 
 /// Raises the cluster version permanently. Daemons that do not support the new version can no

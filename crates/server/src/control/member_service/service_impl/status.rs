@@ -6,6 +6,7 @@ use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::base::limits::ISOLATED_AFTER;
 use aegis_updates_raft::view::Role;
 
+use crate::control::certificate_expiry::Expiries;
 use crate::control::clock;
 use crate::control::member_service::MemberService;
 use crate::control::replica::millis;
@@ -47,6 +48,10 @@ impl StatusService for MemberService {
             ca_fingerprint: issuer.unwrap_or(self.identity.ca_fingerprint),
             ..self.identity.clone()
         }
+    }
+
+    fn certificate_expiries(&self) -> Expiries {
+        self.key_store.expiries()
     }
 
     fn readiness(&self) -> Readiness {
