@@ -14,6 +14,7 @@ pub mod application;
 mod durable;
 mod encoding;
 pub mod fatal;
+mod history;
 pub mod member;
 pub mod network;
 pub mod pki;

@@ -71,6 +71,28 @@ pub enum Participation {
     /// The store is older than what the member has already acknowledged. Participating could lose
     /// committed entries, so the member neither votes nor acknowledges.
     Outdated,
+    /// Two members have contradictory histories. Every member stops until `Store::recover` is run
+    /// on one of them.
+    Diverged,
+}
+
+impl Participation {
+    /// Whether the member takes no part in Raft until an operator acts.
+    pub const fn is_excluded(self) -> bool {
+        matches!(self, Self::Outdated | Self::Diverged)
+    }
+}
+
+/// What this member has learned by comparing its store with those of its peers.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HistoryView {
+    /// A log index at or before which the histories of two members differ.
+    pub diverged_at: Option<u64>,
+    /// The peers whose history is known to contradict this member's.
+    pub conflicting: BTreeSet<u64>,
+    /// The peers that have reported that they are `Participation::Outdated`.
+    pub restored: BTreeSet<u64>,
 }
 
 /// A small subset of the Raft status. `Member::watch` notifies on every change to it.
@@ -152,6 +174,7 @@ impl fmt::Display for Participation {
             Self::Verifying => "this member is checking its store against its peers",
             Self::Full => "this member is participating in Raft",
             Self::Outdated => "this member's store was restored from an older copy",
+            Self::Diverged => "the members' histories have diverged",
         })
     }
 }

@@ -41,7 +41,7 @@ use crate::pki::{self, Credentials};
 use crate::platform::run_blocking;
 use crate::store::{AppendTime, Disk};
 use crate::types::Raft;
-use crate::view::{ConsensusView, Participation, Progress};
+use crate::view::{ConsensusView, HistoryView, Participation, Progress};
 
 /// The time allowed for transferring leadership during a clean shutdown.
 const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -108,6 +108,18 @@ impl Member {
     /// Subscribes to whether this member may vote and acknowledge entries.
     pub fn participation(&self) -> watch::Receiver<Participation> {
         self.0.participation.subscribe()
+    }
+
+    /// Returns what this member knows about diverged and restored stores.
+    pub fn history(&self) -> HistoryView {
+        self.disk()
+            .map(|disk| disk.history_view())
+            .unwrap_or_default()
+    }
+
+    /// A sole voter needs no peer to commit or read, so both operations check this first.
+    fn is_diverged(&self) -> bool {
+        *self.0.participation.borrow() == Participation::Diverged
     }
 
     /// A cheaper alternative to `view` for callers that need only the leader, term, role or applied

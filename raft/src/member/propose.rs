@@ -46,6 +46,9 @@ impl Member {
         payload: Payload,
         timeout: Duration,
     ) -> Result<Reply, WriteError<R>> {
+        if self.is_diverged() {
+            return Err(WriteError::NotWritten(Unavailable::NoLeader));
+        }
         let deadline = Instant::now() + timeout;
         let (responder, response) = ProgressResponder::complete_only();
         let mut write = self.0.raft.write(payload).responder(responder);

@@ -19,6 +19,9 @@ impl Member {
     /// Gets a read index from the leader, waits until it is applied here and returns it. Reads of
     /// the application's state after this call are linearizable.
     pub async fn read_index(&self, timeout: Duration) -> Result<u64, Unavailable> {
+        if self.is_diverged() {
+            return Err(Unavailable::NoLeader);
+        }
         let deadline = Instant::now() + timeout;
         let index = self.fetch_read_index(deadline).await?;
         self.wait_applied(index, deadline).await?;

@@ -4,6 +4,8 @@
 //! *witnesses*. At startup, a member asks them for the highest number that they have from it. If
 //! its own store has a lower number, the member is *outdated* and does not participate in Raft.
 //! `store::reports` explains why this is needed and how the numbers are stored.
+//!
+//! Reports and their responses also carry the members' histories, and spread the news of a fork.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,7 +18,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::application::Membership;
-use crate::network::{Network, ReportResponse};
+use crate::network::{Exclusion, Network, ReportResponse};
 use crate::store::Disk;
 use crate::types::{MembershipRecord, Raft};
 use crate::view::Participation;
@@ -26,6 +28,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Kept short, so that a powered-off peer does not delay a startup that does not need its response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+const ANNOUNCE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// With fewer voters than this, learners also store reports, so that there are enough witnesses.
 const MIN_VOTERS_WITHOUT_LEARNER_WITNESSES: usize = 3;
 
@@ -43,10 +46,24 @@ impl Reporter {
         let mut participation = self.participation.subscribe();
         let task = async {
             tokio::select! {
-                _ = participation.wait_for(|state| *state == Participation::Outdated) => {}
+                _ = participation.wait_for(|state| state.is_excluded()) => {}
                 ended = self.verify_then_report() => tracing::debug!(?ended, "stopped sending progress reports because the Raft store is closed"),
             }
-            self.stop_participating().await;
+            self.raft.runtime_config().elect(false);
+            if self.disk.diverged_at().is_none() {
+                let outdated = async { tokio::join!(self.announce(), self.fail_if_leader()) };
+                tokio::select! {
+                    biased;
+                    _ = participation.wait_for(|state| *state == Participation::Diverged) => {}
+                    _ = outdated => return,
+                }
+            }
+            tracing::error!(
+                "the members' histories have diverged. This member no longer votes or accepts \
+                 entries. Run `aegis-updates status` for the next steps"
+            );
+            // A store error is already handled as a fatal error.
+            let _ = self.announce().await;
         };
         tokio::select! {
             () = task => {}
@@ -141,22 +158,51 @@ impl Reporter {
         number: u64,
         peers: BTreeSet<u64>,
     ) -> io::Result<BTreeMap<u64, ReportResponse>> {
+        let store = &self.exclusion().describe()?;
         let requests = peers.into_iter().map(|id| async move {
-            let response = self.network.report(id, number, RESPONSE_TIMEOUT).await?;
+            let response = self
+                .network
+                .report(id, number, store.clone(), RESPONSE_TIMEOUT)
+                .await?;
             Some((id, response))
         });
         let responses: BTreeMap<_, _> = join_all(requests).await.into_iter().flatten().collect();
         let highest = responses.values().map(|response| response.number).max();
-        if self.disk.check_outdated(highest.unwrap_or(0))? {
-            self.participation.send_replace(Participation::Outdated);
+        let highest = highest.unwrap_or(0);
+        for (id, response) in &responses {
+            self.exclusion().compare(*id, &response.store, highest)?;
         }
+        self.exclusion().update(highest)?;
         Ok(responses)
     }
 
-    /// Disables elections on an outdated member. If the member becomes leader anyway, which is
-    /// possible with a copy from when it was the only voter, this raises a fatal error.
-    async fn stop_participating(&self) {
-        self.raft.runtime_config().elect(false);
+    fn exclusion(&self) -> Exclusion<'_> {
+        Exclusion {
+            raft: &self.raft,
+            disk: &self.disk,
+            participation: &self.participation,
+        }
+    }
+
+    /// Makes this member's exclusion durable, and reports it once to every voter and learner. A
+    /// peer that restarts learns of it again from its own startup check.
+    async fn announce(&self) -> io::Result<()> {
+        self.disk.sync().await?;
+        let nodes = self.current_membership().membership.nodes;
+        let mut pending: BTreeSet<u64> = nodes.into_keys().collect();
+        pending.remove(&self.disk.identity().member);
+        while !pending.is_empty() {
+            let number = self.disk.current_report().await?;
+            let responses = self.exchange(number, pending.clone()).await?;
+            pending.retain(|id| !responses.contains_key(id));
+            sleep(ANNOUNCE_RETRY_DELAY).await;
+        }
+        Ok(())
+    }
+
+    /// Raises a fatal error if this outdated member becomes leader, which is possible with a copy
+    /// from when it was the only voter.
+    async fn fail_if_leader(&self) {
         tracing::error!(
             "this member's store is missing data that it acknowledged to its peers: it was restored \
              from an older copy, or its disk lost writes. It no longer votes or acknowledges entries"

@@ -77,7 +77,12 @@ impl Member {
         // peers confirm that its store was not restored from an old copy.
         let (stop, stopped) = watch::channel(false);
         let leader_contact = LeaderContact::default();
-        let participation = Arc::new(watch::Sender::new(Participation::Verifying));
+        let initial = if store.is_diverged() {
+            Participation::Diverged
+        } else {
+            Participation::Verifying
+        };
+        let participation = Arc::new(watch::Sender::new(initial));
         let routes = Routes::new(
             &raft,
             &store,

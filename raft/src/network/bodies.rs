@@ -17,6 +17,7 @@ use super::wire::{
 };
 use crate::application::{Membership, Node, Payload};
 use crate::encoding::{decode, encode};
+use crate::history::History;
 use crate::store::{Chunk, ClockReading};
 use crate::types::{
     Entry, EntryRecord, LogIdRecord, MembershipRecord, PayloadRecord, SnapshotMeta,
@@ -136,6 +137,7 @@ fn request_samples(vote: Vote, records: &[EntryRecord]) -> io::Result<Vec<(u8, V
     let transfer = TransferLeaderRequest::<Types>::new(vote, 2, last);
     let sha256 = [7; 32];
     let install = InstallRequest {
+        history: History::default(),
         vote: vote.into(),
         meta: SnapshotMetaRecord {
             last_log_id: Some(LAST_LOG_ID),
@@ -154,7 +156,10 @@ fn request_samples(vote: Vote, records: &[EntryRecord]) -> io::Result<Vec<(u8, V
     };
     let mut samples = vec![
         (0, encode(&WireVoteRequest::from(vote_request))?),
-        (1, encode(&AppendRequest::new(append, sent))?),
+        (
+            1,
+            encode(&AppendRequest::new(append, sent, History::default()))?,
+        ),
         (2, encode(&TransferRequest::from(transfer))?),
         (3, encode(&install)?),
         (5, encode(&chunk)?),
@@ -176,9 +181,10 @@ fn vote(body: &[u8]) -> io::Result<Vec<u8>> {
 
 fn append(body: &[u8]) -> io::Result<Vec<u8>> {
     let request: AppendRequest = decode("message", body)?;
+    let history = request.history.clone();
     let sent = request.sent.clone();
     let request: AppendEntriesRequest<Types> = request.try_into()?;
-    encode(&AppendRequest::new(request, sent))
+    encode(&AppendRequest::new(request, sent, history))
 }
 
 fn transfer(body: &[u8]) -> io::Result<Vec<u8>> {

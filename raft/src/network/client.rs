@@ -41,6 +41,7 @@ use super::reachability::Reachability;
 use super::wire::{self, AppendResponse, ChunkResponse, InstallResponse};
 use crate::application::Node;
 use crate::encoding::{decode, encode};
+use crate::history::History;
 use crate::platform::run_blocking;
 use crate::store::{Chunk, Disk, HostClock, SnapshotFile, verify};
 use crate::types::{CommittedLeaderId, SnapshotMetaRecord, Types, Vote};
@@ -81,6 +82,9 @@ pub(crate) struct PeerLink {
     network: Network,
     to: u64,
     lane: Lane,
+    /// Whether the member responded to the previous append, and so has compared the whole history.
+    /// The next append then carries only the newest term.
+    is_compared: bool,
 }
 
 impl Network {
@@ -89,6 +93,7 @@ impl Network {
             network: self.clone(),
             to,
             lane,
+            is_compared: false,
         }
     }
 
@@ -132,7 +137,11 @@ impl RaftNetworkV2<Types> for PeerLink {
             _ => (MessageKind::Append, self.network.append_timeout),
         };
         let sent_append = self.describe_append(&request);
-        let request = wire::AppendRequest::new(request, self.network.clock.now().into());
+        let mut history = self.history();
+        if std::mem::take(&mut self.is_compared) {
+            history = history.newest();
+        }
+        let request = wire::AppendRequest::new(request, self.network.clock.now().into(), history);
         let response = self
             .call(
                 kind,
@@ -142,6 +151,7 @@ impl RaftNetworkV2<Types> for PeerLink {
                 time_limit,
             )
             .await?;
+        self.is_compared = true;
         self.check_append_response(&sent_append, &response)?;
         Ok(response.into())
     }
@@ -162,7 +172,8 @@ impl RaftNetworkV2<Types> for PeerLink {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let request = wire::WireVoteRequest::from(request);
+        let mut request = wire::WireVoteRequest::from(request);
+        request.history = self.history();
         let response: wire::WireVoteResponse = self
             .control()
             .call(
@@ -184,7 +195,8 @@ impl RaftNetworkV2<Types> for PeerLink {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let request = wire::WireVoteRequest::from(request);
+        let mut request = wire::WireVoteRequest::from(request);
+        request.history = self.history();
         let time_limit = option.soft_ttl();
         let response: wire::WireVoteResponse = self
             .control()
@@ -243,6 +255,16 @@ impl PeerLink {
     /// entries or heartbeats.
     fn control(&self) -> PeerLink {
         self.network.link(self.to, Lane::Control)
+    }
+
+    fn history(&self) -> History {
+        let disk = self.network.disk.upgrade();
+        disk.map(|disk| disk.history()).unwrap_or_default()
+    }
+
+    fn is_diverged(&self) -> bool {
+        let disk = self.network.disk.upgrade();
+        disk.is_some_and(|disk| disk.diverged_at().is_some())
     }
 
     fn describe_append(&self, request: &AppendEntriesRequest<Types>) -> SentAppend {
@@ -318,6 +340,11 @@ impl PeerLink {
         request: &impl Serialize,
         time_limit: Duration,
     ) -> Result<A, RPCError<Types>> {
+        // openraft may still consider this member the leader.
+        if self.is_diverged() {
+            let reason = "the members' histories have diverged";
+            return Err(RPCError::Unreachable(Unreachable::from_string(reason)));
+        }
         self.post(kind, path, request, time_limit)
             .await
             .map_err(|error| match error {
@@ -423,6 +450,7 @@ impl PeerLink {
             meta,
             sha256,
             bytes,
+            history: self.history(),
         };
         let path = wire::SNAPSHOT_INSTALL;
         match self

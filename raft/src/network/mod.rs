@@ -17,6 +17,7 @@ mod channel;
 mod client;
 mod connections;
 mod dialer;
+mod exclusion;
 mod faults;
 mod lateness;
 mod leader_contact;
@@ -45,6 +46,7 @@ use self::channel::Acceptor;
 pub(crate) use self::client::Network;
 use self::connections::Lane;
 use self::dialer::Dialer;
+pub(crate) use self::exclusion::Exclusion;
 pub use self::faults::{FaultAction, Faults, MessageKind};
 pub(crate) use self::leader_contact::LeaderContact;
 pub use self::peer::{
@@ -237,6 +239,7 @@ impl Network {
         &self,
         to: u64,
         number: u64,
+        store: wire::StoreReport,
         time_limit: Duration,
     ) -> Option<ReportResponse> {
         let mut addresses = self.dialer.announced_addresses();
@@ -244,7 +247,11 @@ impl Network {
         addresses.extend(own_address.map(|own_address| (self.dialer.member(), own_address)));
         let (to, request) = (
             self.link(to, Lane::Control),
-            wire::ReportRequest { number, addresses },
+            wire::ReportRequest {
+                number,
+                addresses,
+                store,
+            },
         );
         to.post(MessageKind::Report, wire::REPORT, &request, time_limit)
             .await

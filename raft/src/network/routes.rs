@@ -26,10 +26,12 @@ use tokio::time::timeout;
 
 use super::Body;
 use super::client::Network;
+use super::exclusion::Exclusion;
 use super::lateness::{DelayEstimator, SendTime};
 use super::leader_contact::LeaderContact;
 use super::wire::{self, ChunkResponse, InstallResponse, ReadIndexResponse};
 use crate::encoding::{decode, encode};
+use crate::history::History;
 use crate::pki::keys_match;
 use crate::platform::run_blocking;
 use crate::store::{Chunk, Disk, ReceiveError, SnapshotReceiver, Store};
@@ -114,7 +116,7 @@ impl Routes {
             Err(error) => return error_response(StatusCode::BAD_REQUEST, &error.to_string()),
         };
         let response = match path.as_str() {
-            wire::REPORT => self.report(sender, &body).await,
+            wire::REPORT => self.report(sender, known_report.unwrap_or(0), &body).await,
             path => match known_report {
                 Some(known_report) => self.dispatch_rpc(path, known_report, sender, &body).await,
                 // Only old releases (on-disk format 1) omit the header. They compute a different
@@ -164,24 +166,43 @@ impl Routes {
     /// A member that was restored from an old copy, or whose disk lost writes, could otherwise
     /// contradict votes and entries that it acknowledged. See `store::reports`.
     fn check_participation(&self, known_report: u64) -> Result<(), ErrorResponse> {
-        if self
-            .disk
-            .check_outdated(known_report)
-            .map_err(unavailable)?
-        {
-            self.participation.send_replace(Participation::Outdated);
-        }
-        let state = *self.participation.borrow();
+        let state = self.exclusion().update(known_report).map_err(unavailable)?;
         match state {
             Participation::Full => Ok(()),
-            Participation::Verifying | Participation::Outdated => Err(unavailable(state)),
+            Participation::Verifying | Participation::Outdated | Participation::Diverged => {
+                Err(unavailable(state))
+            }
+        }
+    }
+
+    /// Rejects a request before the Raft core sees it, if the members' histories differ.
+    fn check_history(&self, sender: u64, history: &History) -> Result<(), ErrorResponse> {
+        self.disk
+            .compare_history(sender, history)
+            .map_err(unavailable)?;
+        self.check_participation(0)
+    }
+
+    fn exclusion(&self) -> Exclusion<'_> {
+        Exclusion {
+            raft: &self.raft,
+            disk: &self.disk,
+            participation: &self.participation,
         }
     }
 
     /// Stores the sender's report number and announced addresses, and responds with the number that
     /// was stored before.
-    async fn report(&self, sender: u64, body: &[u8]) -> HandlerResult {
-        let wire::ReportRequest { number, addresses } = decode_request(body)?;
+    async fn report(&self, sender: u64, known_report: u64, body: &[u8]) -> HandlerResult {
+        let wire::ReportRequest {
+            number,
+            addresses,
+            store,
+        } = decode_request(body)?;
+        self.exclusion()
+            .compare(sender, &store, known_report)
+            .map_err(unavailable)?;
+        let participation = self.exclusion().update(known_report).map_err(unavailable)?;
         for (id, address) in &addresses {
             self.network.record_address(*id, address, *id == sender);
         }
@@ -200,7 +221,8 @@ impl Routes {
             .clone();
         encode_response(&wire::ReportResponse {
             number: previous_number,
-            store_is_current: *self.participation.borrow() != Participation::Outdated,
+            store_is_current: !participation.is_excluded(),
+            store: self.exclusion().describe().map_err(unavailable)?,
             membership: MembershipRecord::from(&*membership),
         })
     }
@@ -208,6 +230,10 @@ impl Routes {
     async fn append(&self, sender: u64, body: &[u8]) -> HandlerResult {
         let request: wire::AppendRequest = decode_request(body)?;
         check_sender(sender, &request.vote)?;
+        self.disk
+            .compare_leader_log(request.vote, request.log_ids())
+            .map_err(unavailable)?;
+        self.check_history(sender, &request.history)?;
         self.record_delay(sender, &request.sent);
         let leader = request.vote;
         let response = self
@@ -235,6 +261,7 @@ impl Routes {
     async fn vote(&self, sender: u64, body: &[u8]) -> HandlerResult {
         let request: wire::WireVoteRequest = decode_request(body)?;
         check_sender(sender, &request.vote)?;
+        self.check_history(sender, &request.history)?;
         let response = self.raft.vote(request.into()).await;
         let response = response.map_err(unavailable)?;
         encode_response(&wire::WireVoteResponse::new(
@@ -246,6 +273,7 @@ impl Routes {
     async fn pre_vote(&self, sender: u64, body: &[u8]) -> HandlerResult {
         let request: wire::WireVoteRequest = decode_request(body)?;
         check_sender(sender, &request.vote)?;
+        self.check_history(sender, &request.history)?;
         let response = self.raft.pre_vote(request.into()).await;
         // A pre-vote is not stored, so its response has no report number (0).
         let mut response = wire::WireVoteResponse::new(response.map_err(unavailable)?, 0);
@@ -279,6 +307,10 @@ impl Routes {
     async fn install(&self, sender: u64, body: &[u8]) -> HandlerResult {
         let request: wire::InstallRequest = decode_request(body)?;
         check_sender(sender, &request.vote)?;
+        self.disk
+            .compare_leader_log(request.vote, request.meta.last_log_id.into_iter())
+            .map_err(unavailable)?;
+        self.check_history(sender, &request.history)?;
         let meta = SnapshotMeta::try_from(request.meta).map_err(malformed)?;
         let receiver = self.snapshot_receiver.clone();
         let finished = run_blocking(move || receiver.finish(request.sha256, request.bytes))

@@ -17,6 +17,7 @@ use openraft::raft::{
 use serde::{Deserialize, Serialize};
 
 use super::lateness::SendTime;
+use crate::history::History;
 use crate::types::{
     EntryRecord, LogId, LogIdRecord, MembershipRecord, SnapshotMetaRecord, Types, VoteRecord,
 };
@@ -46,6 +47,9 @@ pub(super) struct WireVoteRequest {
     /// The leader authorized this election, so a voter ignores its leader lease. Earlier releases
     /// cannot decode a vote request without this field.
     leadership_transfer: bool,
+    /// What the sender has applied. Earlier releases omit it.
+    #[serde(default)]
+    pub(super) history: History,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -71,6 +75,9 @@ pub(super) struct AppendRequest {
     leader_commit: Option<LogIdRecord>,
     /// The leader's clock when it sent the request, from which the follower estimates the delay.
     pub(super) sent: SendTime,
+    /// What the sender has applied. Earlier releases omit it.
+    #[serde(default)]
+    pub(super) history: History,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -120,6 +127,9 @@ pub(super) struct InstallRequest {
     pub(super) meta: SnapshotMetaRecord,
     pub(super) sha256: [u8; 32],
     pub(super) bytes: u64,
+    /// What the sender has applied. Earlier releases omit it.
+    #[serde(default)]
+    pub(super) history: History,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -147,6 +157,16 @@ pub(super) struct ReportRequest {
     /// members that both moved find each other.
     #[serde(default)]
     pub(super) addresses: BTreeMap<u64, String>,
+    #[serde(default)]
+    pub(super) store: StoreReport,
+}
+
+/// What a member reports about its own store. Earlier releases omit it.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct StoreReport {
+    pub(super) history: History,
+    pub(super) diverged_at: Option<u64>,
+    pub(super) is_outdated: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -161,6 +181,8 @@ pub(crate) struct ReportResponse {
     /// The responder's membership, which may have changed while the requester was offline.
     #[serde(rename = "configured")]
     pub(crate) membership: MembershipRecord,
+    #[serde(default)]
+    pub(crate) store: StoreReport,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -190,6 +212,7 @@ impl From<VoteRequest<Types>> for WireVoteRequest {
             vote: vote.into(),
             last_log_id: to_record(last_log_id),
             leadership_transfer,
+            history: History::default(),
         }
     }
 }
@@ -197,6 +220,7 @@ impl From<VoteRequest<Types>> for WireVoteRequest {
 impl From<WireVoteRequest> for VoteRequest<Types> {
     fn from(request: WireVoteRequest) -> Self {
         let WireVoteRequest {
+            history: _,
             vote,
             last_log_id,
             leadership_transfer,
@@ -242,7 +266,11 @@ impl From<WireVoteResponse> for VoteResponse<Types> {
 }
 
 impl AppendRequest {
-    pub(super) fn new(request: AppendEntriesRequest<Types>, sent: SendTime) -> Self {
+    pub(super) fn new(
+        request: AppendEntriesRequest<Types>,
+        sent: SendTime,
+        history: History,
+    ) -> Self {
         let AppendEntriesRequest {
             vote,
             prev_log_id,
@@ -255,7 +283,14 @@ impl AppendRequest {
             entries: entries.into_iter().map(EntryRecord::from).collect(),
             leader_commit: to_record(leader_commit),
             sent,
+            history,
         }
+    }
+
+    /// Returns the IDs that this request shows to be in the leader's log.
+    pub(super) fn log_ids(&self) -> impl Iterator<Item = LogIdRecord> {
+        let entries = self.entries.iter().map(|entry| entry.log_id);
+        entries.chain(self.prev_log_id)
     }
 }
 
@@ -269,6 +304,7 @@ impl TryFrom<AppendRequest> for AppendEntriesRequest<Types> {
             entries,
             leader_commit,
             sent: _,
+            history: _,
         } = request;
         Ok(Self {
             vote: vote.into(),

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use super::clock::{ClockReading, HostClock};
 use super::columns::{JOURNAL, LOG, index_key, key};
 use super::database::Database;
+use super::divergence::Comparison;
 use super::log::AppendTimes;
 use super::reports::Reports;
 use super::snapshot::SnapshotPointer;
@@ -33,6 +34,7 @@ pub(crate) struct Disk {
     pub(super) database: Arc<Database>,
     pub(super) wal: Wal,
     pub(super) reports: Mutex<Reports>,
+    pub(super) comparison: Mutex<Comparison>,
     pub(super) clock: Arc<dyn HostClock>,
     pub(super) identity: Identity,
     pub(super) snapshot_dir: PathBuf,
@@ -86,10 +88,12 @@ impl Disk {
             .unwrap_or_default();
         let appended = database.meta(key::APPENDED)?.unwrap_or_default();
         let reports = Mutex::new(Reports::load(&database)?);
+        let comparison = Mutex::new(Comparison::load(&database, applied.history)?);
         let database = Arc::new(database);
         Ok(Self {
             wal: Wal::start(database.clone())?,
             reports,
+            comparison,
             database,
             clock,
             identity,
@@ -163,8 +167,9 @@ impl Disk {
             .clone()
     }
 
-    /// Makes a newly applied index and `member_id_max` visible to other tasks.
+    /// Makes a newly applied index, the history and `member_id_max` visible to other tasks.
     pub(super) fn publish(&self, applied: &AppliedRow) {
+        self.set_history(applied.history.clone());
         self.member_id_max
             .store(applied.member_id_max, Ordering::Release);
         self.applied

@@ -12,6 +12,7 @@ mod clock;
 mod columns;
 mod database;
 mod disk;
+mod divergence;
 mod identity;
 pub mod inspect;
 mod log;

@@ -6,7 +6,7 @@
 
 use std::io;
 
-use super::columns::{LOG, index_key, key};
+use super::columns::{LOG, index_key, key, peer_report_key};
 use super::open::Store;
 use super::state::AppliedRow;
 use crate::application::Membership;
@@ -56,6 +56,10 @@ impl Store {
         disk.database.put_meta(&mut batch, key::VOTE, &vote)?;
         disk.database
             .put_meta(&mut batch, key::IDENTITY, &new_identity)?;
+        // This store now defines the cluster's history, so it is neither diverged nor outdated.
+        disk.database.delete_meta(&mut batch, key::DIVERGED)?;
+        disk.database
+            .delete_meta(&mut batch, &peer_report_key(new_identity.member))?;
         disk.database.write(batch)?;
         disk.database.sync()
     }

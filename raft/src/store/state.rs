@@ -24,6 +24,7 @@ use super::snapshot::{Builder, SnapshotFile, install, state_rows};
 use crate::application::{
     Application, Applied, Column, EntryContext, EntryKind, Node, RestoreError, Row, StoredRow,
 };
+use crate::history::History;
 use crate::platform::rocks::WriteBatch;
 use crate::platform::run_blocking;
 use crate::types::{
@@ -57,6 +58,9 @@ pub(crate) struct AppliedRow {
     /// The highest member ID that has ever been in the membership. IDs are never reused, so a lower
     /// ID that is not in the membership belongs to a removed member.
     pub(crate) member_id_max: u64,
+    /// Empty if an earlier release wrote the row.
+    #[serde(default, skip_serializing_if = "History::is_empty")]
+    pub(crate) history: History,
 }
 
 impl AppliedRow {
@@ -73,6 +77,7 @@ impl AppliedRow {
         Self {
             member_id_max: self.member_id_max.max(highest_id),
             meta,
+            history: self.history,
         }
     }
 }
@@ -83,8 +88,8 @@ impl AppliedRow {
     pub(super) fn installed_over(self, previous: &Self) -> Self {
         let member_id_max = self.member_id_max.max(previous.member_id_max);
         Self {
-            meta: self.meta,
             member_id_max,
+            ..self
         }
     }
 }
@@ -133,6 +138,7 @@ impl StateMachine {
             }
         };
         self.applied.meta.last_log_id = Some(record.log_id);
+        self.applied.history.record(record.log_id, &payload);
         let entry = EntryContext {
             index: record.log_id.index,
             term: record.log_id.term,

@@ -6,6 +6,7 @@ mod support;
 mod ca_rotation;
 mod cluster;
 mod crash;
+mod diverged;
 mod elections;
 mod failover;
 mod network;

@@ -35,19 +35,19 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-fn copy_of(directory: &Path) -> TempDir {
+pub fn copy_of(directory: &Path) -> TempDir {
     let backup = TempDir::new().unwrap();
     copy(directory, backup.path());
     backup
 }
 
-async fn restore_and_start(cluster: &mut TestCluster, id: u64, backup: &TempDir) -> Host {
+pub async fn restore_and_start(cluster: &mut TestCluster, id: u64, backup: &TempDir) -> Host {
     fs::remove_dir_all(cluster.store_dir(id)).unwrap();
     copy(backup.path(), &cluster.store_dir(id));
     cluster.start(id).await
 }
 
-async fn wait_for_participation(host: &Host, expected: Participation) {
+pub async fn wait_for_participation(host: &Host, expected: Participation) {
     let mut participation = host.member.participation();
     let result = timeout(
         LONG_TIMEOUT,
@@ -60,7 +60,7 @@ async fn wait_for_participation(host: &Host, expected: Participation) {
 
 /// Writes a value through whichever host is the leader, and retries until the write is
 /// acknowledged.
-async fn put_via_leader(hosts: &[&Host], key: &str, value: &str) {
+pub async fn put_via_leader(hosts: &[&Host], key: &str, value: &str) {
     let retry_loop = async {
         loop {
             for host in hosts {
@@ -76,7 +76,7 @@ async fn put_via_leader(hosts: &[&Host], key: &str, value: &str) {
         .expect("a leader accepts the write");
 }
 
-async fn shut_down(hosts: &[&Host]) {
+pub async fn shut_down(hosts: &[&Host]) {
     for host in hosts {
         assert_eq!(*host.fatal_errors.lock().unwrap(), Vec::<String>::new());
         host.member.shutdown().await;
@@ -146,6 +146,11 @@ async fn two_restored_members_do_not_elect_each_other() {
         wait_for_participation(host, Participation::Outdated).await;
         assert_ne!(host.member.view().role, Role::Leader);
     }
+    eventually("member 1 knows which members were restored", || {
+        first.member.history().restored.into_iter().eq([2, 3])
+    })
+    .await;
+    assert_eq!(first.member.history().diverged_at, None);
     let rows = first.app.rows();
     assert_eq!(rows.get(b"admin".as_slice()), Some(&b"=revoked".to_vec()));
     shut_down(&[&first, &second, &third]).await;

@@ -39,6 +39,8 @@ pub(super) mod key {
     /// This member's report number: a counter that it sends to its peers, so that they can detect a
     /// store that was restored from an old copy.
     pub(in crate::store) const REPORT: &[u8] = b"report";
+    /// Present once the members' histories are known to differ.
+    pub(in crate::store) const DIVERGED: &[u8] = b"diverged";
 }
 
 /// The `meta` key prefix for the peers' report numbers (see `store::reports`), with one row per

@@ -1,0 +1,117 @@
+//! Compares this member's applied history with a peer's, and stores the mark that they differ.
+
+use std::io;
+use std::sync::{MutexGuard, PoisonError};
+
+use super::columns::key;
+use super::database::Database;
+use super::disk::Disk;
+use super::open::Store;
+use crate::history::History;
+use crate::platform::rocks::WriteBatch;
+use crate::types::{LogIdRecord, VoteRecord};
+use crate::view::HistoryView;
+
+pub(super) struct Comparison {
+    /// A copy of `AppliedRow::history`.
+    history: History,
+    /// Only `diverged_at` is stored. The peers report the rest again after a restart.
+    view: HistoryView,
+}
+
+impl Comparison {
+    pub(super) fn load(database: &Database, history: History) -> io::Result<Self> {
+        let view = HistoryView {
+            diverged_at: database.meta(key::DIVERGED)?,
+            ..HistoryView::default()
+        };
+        Ok(Self { history, view })
+    }
+}
+
+impl Store {
+    /// Whether the member has learned that the members' histories differ.
+    pub fn is_diverged(&self) -> bool {
+        self.disk.diverged_at().is_some()
+    }
+}
+
+impl Disk {
+    fn comparison(&self) -> MutexGuard<'_, Comparison> {
+        self.comparison
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn set_history(&self, history: History) {
+        self.comparison().history = history;
+    }
+
+    pub(crate) fn history(&self) -> History {
+        self.comparison().history.clone()
+    }
+
+    pub(crate) fn history_view(&self) -> HistoryView {
+        self.comparison().view.clone()
+    }
+
+    pub(crate) fn diverged_at(&self) -> Option<u64> {
+        self.comparison().view.diverged_at
+    }
+
+    pub(crate) fn set_peer_restored(&self, peer: u64, is_restored: bool) {
+        let mut comparison = self.comparison();
+        if is_restored {
+            comparison.view.restored.insert(peer);
+        } else {
+            comparison.view.restored.remove(&peer);
+        }
+    }
+
+    /// Marks the store as diverged if what `peer` has applied contradicts it.
+    pub(crate) fn compare_history(&self, peer: u64, history: &History) -> io::Result<()> {
+        let conflict = self.comparison().history.conflict(history);
+        conflict.map_or(Ok(()), |index| self.record_conflict(peer, index))
+    }
+
+    /// Marks the store as diverged if entries of the leader's log contradict it.
+    pub(crate) fn compare_leader_log(
+        &self,
+        leader: VoteRecord,
+        entries: impl Iterator<Item = LogIdRecord>,
+    ) -> io::Result<()> {
+        let conflict = {
+            let comparison = self.comparison();
+            entries
+                .filter_map(|id| comparison.history.conflict_with_entry(id))
+                .min()
+        };
+        let Some(index) = conflict else {
+            return Ok(());
+        };
+        // A deposed leader may hold entries that were never committed. The vote is read last, so
+        // that it is at least as new as the term that committed the applied entries.
+        let vote = self.database.meta::<VoteRecord>(key::VOTE)?;
+        if vote.is_some_and(|vote| leader.term >= vote.term) {
+            self.record_conflict(leader.node, index)?;
+        }
+        Ok(())
+    }
+
+    fn record_conflict(&self, peer: u64, index: u64) -> io::Result<()> {
+        self.comparison().view.conflicting.insert(peer);
+        self.mark_diverged(index)
+    }
+
+    /// Stores the mark, which is durable after the next sync.
+    pub(crate) fn mark_diverged(&self, index: u64) -> io::Result<()> {
+        let mut comparison = self.comparison();
+        if comparison.view.diverged_at.is_some() {
+            return Ok(());
+        }
+        comparison.view.diverged_at = Some(index);
+        let mut batch = WriteBatch::default();
+        self.database.put_meta(&mut batch, key::DIVERGED, &index)?;
+        self.database.write(batch)
+    }
+}

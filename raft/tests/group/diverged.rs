@@ -1,0 +1,114 @@
+//! Tests members 2 and 3 forming a quorum from old copies while member 1 cannot object.
+
+use std::sync::{Arc, Mutex};
+
+use aegis_updates_raft::fatal::Fatal;
+use aegis_updates_raft::network::{FaultAction, Faults, MessageKind};
+use aegis_updates_raft::store::{Presence, Store};
+use aegis_updates_raft::view::Participation;
+
+use crate::restored::{
+    copy_of, put_via_leader, restore_and_start, shut_down, wait_for_participation,
+};
+use crate::support::{Host, LONG_TIMEOUT, TestCluster, assert_converged, identity, node, put};
+
+type Rule = fn(u64, u64, MessageKind) -> bool;
+
+/// Passes the messages whose sender, receiver and kind match the current rule.
+struct Filter(Mutex<Rule>);
+
+impl Filter {
+    fn allow(&self, rule: Rule) {
+        *self.0.lock().unwrap() = rule;
+    }
+}
+
+impl Faults for Filter {
+    fn before(&self, from: u64, to: u64, kind: MessageKind) -> FaultAction {
+        let rule = *self.0.lock().unwrap();
+        if rule(from, to, kind) {
+            FaultAction::Pass
+        } else {
+            FaultAction::Refuse
+        }
+    }
+}
+
+/// Returns three voters and a learner that only member 1 knows. Members 2 and 3 are cut off from
+/// the others, and have replaced an acknowledged write with their own.
+async fn fork(cluster: &mut TestCluster) -> ([Host; 4], Arc<Filter>) {
+    let allow_all: Rule = |_, _, _| true;
+    let filter = Arc::new(Filter(Mutex::new(allow_all)));
+    cluster.faults = Some(filter.clone());
+    let [first, second, third] = <[Host; 3]>::try_from(cluster.form(3).await).ok().unwrap();
+    assert_converged(&[&first, &second, &third]).await;
+    // Without this, one copy could hold a newer report of the other member than that member's copy.
+    filter.allow(|_, _, kind| kind != MessageKind::Report);
+    let backups = [2, 3].map(|id| copy_of(&cluster.store_dir(id)));
+    filter.allow(allow_all);
+    let learner = cluster.start(4).await;
+    first
+        .member
+        .add_learner(4, node(4, &learner.address), LONG_TIMEOUT)
+        .await
+        .unwrap();
+    put_via_leader(&[&first], "admin", "revoked").await;
+    filter.allow(|from, to, _| matches!((from, to), (2, 3) | (3, 2)));
+    shut_down(&[&second, &third]).await;
+    let second = restore_and_start(cluster, 2, &backups[0]).await;
+    let third = restore_and_start(cluster, 3, &backups[1]).await;
+    for _ in 0..10 {
+        put_via_leader(&[&second, &third], "admin", "valid").await;
+    }
+    ([first, second, third, learner], filter)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn contradicting_leader_is_rejected_and_every_member_stops() {
+    let mut cluster = TestCluster::new();
+    let (hosts, filter) = fork(&mut cluster).await;
+    // Only the new leader's replication can reveal the fork.
+    filter.allow(|from, _, kind| from != 1 && kind != MessageKind::Report);
+    wait_for_participation(&hosts[0], Participation::Diverged).await;
+    filter.allow(|_, _, _| true);
+    for host in &hosts {
+        wait_for_participation(host, Participation::Diverged).await;
+        assert!(put(host, "after", "it").await.is_err());
+    }
+    assert_eq!(hosts[0].app.rows()[&b"admin"[..]], b"=revoked");
+    shut_down(&hosts.each_ref()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn divergence_survives_a_restart_and_ends_with_recovery() {
+    let mut cluster = TestCluster::new();
+    let ([first, second, third, learner], filter) = fork(&mut cluster).await;
+    shut_down(&[&first, &learner]).await;
+    filter.allow(|_, _, _| true);
+    let first = cluster.start(1).await;
+    for host in [&first, &second, &third] {
+        wait_for_participation(host, Participation::Diverged).await;
+    }
+    shut_down(&[&first, &second, &third]).await;
+    let first = cluster.start(1).await;
+    assert_eq!(
+        *first.member.participation().borrow(),
+        Participation::Diverged
+    );
+
+    // Keep a restored member's state, while member 1 still announces the fork.
+    let fatal = Fatal::new(|reason| panic!("{reason}"));
+    let store = Store::open(
+        &cluster.store_dir(2),
+        identity(2),
+        Presence::MustExist,
+        fatal,
+    );
+    store.unwrap().recover().unwrap();
+    cluster.incarnation = 2;
+    let second = cluster.start(2).await;
+    put_via_leader(&[&second], "after", "it").await;
+    assert_eq!(second.app.rows()[&b"admin"[..]], b"=valid");
+    assert_eq!(*second.member.participation().borrow(), Participation::Full);
+    shut_down(&[&first, &second]).await;
+}
