@@ -25,6 +25,7 @@ mod balancers;
 mod cutover;
 mod data_loss;
 mod data_rollback;
+mod diverged_history;
 mod endurance;
 mod etcd;
 mod hard_fork;

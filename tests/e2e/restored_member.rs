@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 const BACKED_UP_ENTRIES: [&str; 4] = ["raft", "ledger", "tls", "member.json"];
 
 /// Copies `BACKED_UP_ENTRIES`, replacing any that exist in `to`.
-fn copy_member_data(from: &Path, to: &Path) {
+pub fn copy_member_data(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for name in BACKED_UP_ENTRIES {
         let _ = std::fs::remove_dir_all(to.join(name));
@@ -34,13 +34,13 @@ fn log_contains(host: &Host, text: &str) -> bool {
 }
 
 /// Creates a join token with this idempotency key, and returns the response.
-async fn create_join_token(cluster: &Cluster, key: &str) -> Value {
+pub async fn create_join_token(cluster: &Cluster, key: &str) -> Value {
     let (path, body) = ("/cluster/join-tokens", json!({}));
     let response = cluster.api.post(path, &body, key, WAIT_TIMEOUT).await;
     response.unwrap()
 }
 
-async fn voter_count(cluster: &Cluster) -> usize {
+pub async fn voter_count(cluster: &Cluster) -> usize {
     let response = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
     response["voters"].as_array().unwrap().len()
 }
@@ -86,14 +86,15 @@ async fn member_restored_from_old_backup_rejoins_without_losing_writes() {
         async || log_contains(host, "aegis-updates cluster join --join-token-file"),
     )
     .await;
-    // The backup may predate a revocation, so the member accepts no token.
+    // The backup may predate a revocation, so the member limits tokens to monitoring.
     let bearer = format!("Bearer {}", cluster.api.token);
     let (address, headers) = (
         host.ports.api.address().to_string(),
         [("authorization", bearer.as_str())],
     );
-    let whoami = request_with_headers("GET", &address, "/api/v1/updates/whoami", None, &headers);
-    assert_eq!(whoami.await.unwrap().status, 503);
+    let path = "/api/v1/updates/cluster?consistency=local";
+    let response = request_with_headers("GET", &address, path, None, &headers);
+    assert_eq!(response.await.unwrap().status, 503);
     cluster.start_daemon(&other_follower).unwrap();
     // Repeating the write with its idempotency key returns the original token, so it was not lost.
     assert_eq!(

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::base::version;
+use aegis_updates_core::decision::wait::Wait;
 use aegis_updates_core::fleet::view::{Host, Liveness, Sample};
 use aegis_updates_core::plans::gates::BlockedGate;
 use aegis_updates_core::state_machine::refusal::Refusal;
@@ -155,8 +156,15 @@ pub struct RaftStatus {
     pub changing: bool,
     /// The error from contacting a member that has become unreachable.
     pub lost: Option<String>,
-    /// Whether this member's store was restored from an older copy, which excludes it from Raft.
+    /// Whether this member's store was restored from an older copy or is `diverged`. Either
+    /// excludes it from Raft.
     pub outdated: bool,
+    /// Whether the members' histories differ.
+    pub diverged: bool,
+    /// The other members that are excluded because they were restored from older copies.
+    pub restored: Vec<NodeName>,
+    /// Why the cluster cannot continue without `cluster recover`.
+    pub halted: Option<Wait>,
     /// Whether the cluster has removed this member.
     pub removed: bool,
     /// The addresses of removed members that are still running.

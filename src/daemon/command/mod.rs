@@ -250,7 +250,7 @@ fn recover(path: &Path, globals: &Globals) -> Exit {
         Err(message) => return fail(Exit::Refused, message),
     };
     let reachable_nodes = survivor.reachable_majority();
-    if !reachable_nodes.is_empty() {
+    if !reachable_nodes.is_empty() && !survivor.is_diverged() {
         let reachable_nodes = reachable_nodes.join(" and ");
         let message = format!(
             "recovery is not needed: this host can reach {reachable_nodes}, and together they form a majority. \
@@ -264,12 +264,17 @@ fn recover(path: &Path, globals: &Globals) -> Exit {
         || "An earlier recovery was interrupted. This run completes it.".to_owned(),
         |(term, index)| format!("This host's last log entry is {index}, in term {term}."),
     );
+    let choice = if survivor.is_diverged() {
+        "The members' histories have diverged, so a higher entry does not include a lower one. \
+         Recover only the host whose changes you want to keep."
+    } else {
+        "If several hosts survive, compare them and recover only the one with the highest term, \
+         then the highest entry."
+    };
     let warning = format!(
         "{log_position}\n\
          Recovery makes this host the only voter and cannot be undone. Changes that had not reached \
-         this host are lost, and every other member must join again.\n\
-         If several hosts survive, compare them and recover only the one with the highest term, \
-         then the highest entry."
+         this host are lost, and every other member must join again.\n{choice}"
     );
     // Unless `--yes` is given, the operator must confirm by typing the cluster's name.
     if let Err(failure) = cli::typed(globals.yes, &warning, survivor.cluster()) {

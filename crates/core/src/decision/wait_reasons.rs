@@ -131,7 +131,11 @@ pub fn outdated(node: &NodeName) -> Wait {
         detail,
     )
     .help(
-        "first, on another host",
+        "only if `status` on an intact voter advises it, there, with every daemon stopped",
+        "aegis-updates cluster recover",
+    )
+    .help(
+        "on a host that has a quorum",
         format!("aegis-updates cluster remove {node}"),
     )
     .help("then, there", "aegis-updates cluster join-token > FILE")

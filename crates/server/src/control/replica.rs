@@ -26,7 +26,7 @@ use aegis_updates_core::state_machine::submission::{Submission, run_ms};
 use aegis_updates_raft::application::Payload;
 use aegis_updates_raft::member::Member;
 use aegis_updates_raft::store::HostClock;
-use aegis_updates_raft::view::{ConsensusView, Participation, Role};
+use aegis_updates_raft::view::{ConsensusView, Role};
 use serde::Deserialize as _;
 use serde_json::Value;
 use tokio::time::{Instant, sleep_until};
@@ -150,7 +150,8 @@ impl Replica {
         let view = self.0.member.progress();
         let state = self.state();
         let term = &state.head.term;
-        (view.role == Role::Leader && view.term == term.number && term.opened).then_some(view.term)
+        let leads = view.role == Role::Leader && !self.is_outdated();
+        (leads && view.term == term.number && term.opened).then_some(view.term)
     }
 
     /// Writes through the leader, within the write timeout. Retries only while it is certain that
@@ -219,15 +220,17 @@ impl Replica {
         self.propose_in_term(term, write, deadline).await
     }
 
-    /// Whether this member's store was restored from an older copy, which excludes it from Raft.
+    /// Whether this member is excluded from Raft, because its store was restored from an older copy
+    /// or the members' histories have diverged.
     pub fn is_outdated(&self) -> bool {
-        *self.member().participation().borrow() == Participation::Outdated
+        self.member().participation().borrow().is_excluded()
     }
 
     /// Whether the cluster has removed this member: a peer says so, and the leader does not respond.
     pub fn is_removed(&self) -> bool {
         // A member that is still joining can be rejected in the same way, but has no state yet.
         self.member().is_rejected_as_removed()
+            && self.member().history().diverged_at.is_none()
             && self.state().head.cluster.is_some()
             && self.commit_age() > HEALTH_AGE_MAX.as_duration()
     }
@@ -421,6 +424,7 @@ impl Replica {
         let contact_age = last_confirmed_at.elapsed();
         let view = self.consensus();
         view.quorum_ack_age
+            .filter(|_| !self.is_outdated())
             .map_or(contact_age, |age| age.min(contact_age))
     }
 

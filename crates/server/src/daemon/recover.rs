@@ -94,6 +94,11 @@ impl Survivor {
         &self.next_identity.cluster
     }
 
+    /// Whether the members' histories differ. Such members form no quorum, even if reachable.
+    pub fn is_diverged(&self) -> bool {
+        self.store.as_ref().is_some_and(Store::is_diverged)
+    }
+
     /// Returns the other reachable voters if they form a majority with this host, and otherwise an
     /// empty list. With such a majority, recovery is unnecessary and would create a second cluster.
     /// Blocking.

@@ -31,6 +31,7 @@ catalog! {
         BUILD_INFO "build_info" ["version"] "Always 1. The label is the version of aegis-updates";
         IS_LEADER "is_leader" [] "1 on the leader";
         HAS_LEADER "has_leader" [] "1 if this daemon knows a leader";
+        HISTORY_DIVERGED "history_diverged" [] "1 if the members' histories differ, which stops all plans";
         QUORUM_ACK_AGE "quorum_ack_age_seconds" []
             "Time since a majority last acknowledged the leader. Absent if unknown";
         APPLIED_INDEX "applied_index" [] "Last Raft log entry that this daemon applied";

@@ -134,6 +134,8 @@ fn add_daemon(scrape: &mut Scrape, state: &State, input: &ScrapeInput) {
         &catalog::HAS_LEADER,
         Some(bool_to_f64(consensus.leader.is_some())),
     );
+    let diverged = bool_to_f64(consensus.diverged);
+    scrape.gauge(&catalog::HISTORY_DIVERGED, Some(diverged));
     scrape.gauge(
         &catalog::QUORUM_ACK_AGE,
         consensus.quorum_ack_age_ms.map(seconds),

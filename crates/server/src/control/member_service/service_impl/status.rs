@@ -1,9 +1,12 @@
 //! Implements `StatusService` for `MemberService`: this member's Raft status, identity, readiness
 //! and clock. Every value is local, so no leader is needed.
 
+use std::collections::BTreeSet;
+
 use aegis_updates_api::member::{Identity, RaftStatus};
-use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::base::limits::ISOLATED_AFTER;
+use aegis_updates_core::decision::restores;
 use aegis_updates_raft::view::Role;
 
 use crate::control::certificate_expiry::Expiries;
@@ -18,13 +21,31 @@ impl StatusService for MemberService {
         // Raft keeps reporting the last leader after contact is lost, so hide it while this member
         // is isolated.
         let has_contact = self.replica.commit_age() < ISOLATED_AFTER.as_duration();
-        let ids = |ids: std::collections::BTreeSet<u64>| ids.into_iter().map(MemberId).collect();
+        let ids = |ids: BTreeSet<u64>| ids.into_iter().map(MemberId).collect();
         let state = self.replica.state();
         let callers = self.replica.member().removed_callers().into_iter();
         let removed_hosts = callers
             .filter(|(member, _)| state.node_of_member(MemberId(*member)).is_none())
             .map(|(_, address)| address.to_string())
             .collect();
+        let names = |members: &BTreeSet<u64>| -> Vec<NodeName> {
+            let nodes = members.iter().filter_map(|id| view.nodes.get(id));
+            nodes.filter_map(|node| node.name.parse().ok()).collect()
+        };
+        let (node, outdated) = (&self.identity.node, self.replica.is_outdated());
+        let history = self.replica.member().history();
+        let restored = names(&history.restored);
+        let halted = match history.diverged_at {
+            Some(index) => Some(restores::diverged(
+                node,
+                &names(&history.conflicting),
+                index,
+                state.head.applied,
+            )),
+            // An outdated member does not know the current voters.
+            None if outdated || restored.is_empty() => None,
+            None => restores::lost_majority(node, &names(&view.voters), &restored),
+        };
         RaftStatus {
             leader: view.leader.filter(|_| has_contact).map(MemberId),
             term: view.term,
@@ -35,7 +56,10 @@ impl StatusService for MemberService {
             applied: view.last_applied.unwrap_or(0),
             changing: view.membership_changing,
             lost: self.replica.member().unreachable_reason(),
-            outdated: self.replica.is_outdated(),
+            outdated,
+            diverged: history.diverged_at.is_some(),
+            restored,
+            halted,
             removed: self.replica.is_removed(),
             removed_hosts,
         }
