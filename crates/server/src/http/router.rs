@@ -119,7 +119,7 @@ async fn dispatch(api: Arc<ApiState>, route: &Route, request: Request) -> Handle
     // Apply the rate limit before returning an authentication error, so that failures count too.
     api.check_rate_limit(principal.as_ref().ok())?;
     let mut principal = principal?;
-    if !freshness::MONITORING_PATHS.contains(&route.path) {
+    if !freshness::is_monitoring(route) {
         freshness::check(&api, &principal).await?;
         principal = authenticate(&api, route, &listener_kind, &parts.headers).await?;
     }
@@ -212,7 +212,7 @@ async fn not_allowed(uri: Uri) -> Response<Body> {
     let message = match uri.path().strip_prefix(PREFIX) {
         // These routes take precedence over the route for a cache key.
         Some("/cache/events" | "/cache/invalidations") => {
-            "the cache keys `events` and `invalidations` are reserved"
+            "this path is reserved; write the cache key as `%65vents` or `%69nvalidations`"
         }
         _ => "this route does not support the request method",
     };

@@ -1,24 +1,47 @@
 //! Limits tokens to monitoring on a member that may have missed a revocation.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aegis_updates_api::member::Consistency;
 use aegis_updates_core::access::principal::Principal;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::control::service::Unavailable;
 use crate::http::error::Problem;
+use crate::http::route::Route;
 use crate::http::state::ApiState;
 
 /// How long a member trusts its copy of the tokens after a quorum confirmed it.
 const TRUST_PERIOD: Duration = Duration::from_secs(60);
-/// The routes that `status`, `explain` and the web page's sign-in need without a quorum.
-pub const MONITORING_PATHS: [&str; 4] = ["/summary", "/plans/{id}/explain", "/session", "/whoami"];
+/// The time between background confirmations. Each costs the leader one round of heartbeats.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The routes that `status` and `explain` read, in any output format.
+const STATUS_PATHS: [&str; 6] = [
+    "/summary",
+    "/cluster",
+    "/nodes",
+    "/plans",
+    "/plans/{id}",
+    "/plans/{id}/explain",
+];
+const SIGN_IN_PATHS: [&str; 2] = ["/session", "/whoami"];
 
 /// When a quorum last confirmed this member's state. It starts empty, so a restart gains no time.
 #[derive(Default)]
 pub struct Confirmation(Mutex<Option<Instant>>);
+
+impl Confirmation {
+    fn lock(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns whether tokens may use `route` without a confirmation.
+pub fn is_monitoring(route: &Route) -> bool {
+    SIGN_IN_PATHS.contains(&route.path) || (!route.is_write() && STATUS_PATHS.contains(&route.path))
+}
 
 /// Rejects a token unless a quorum confirmed this member's state recently, or does so now. The
 /// state may advance meanwhile, so authenticate the caller again afterwards.
@@ -33,13 +56,7 @@ pub async fn check(api: &ApiState, caller: &Principal) -> Result<(), Problem> {
     if status.outdated {
         return Err(reject(Unavailable::NoLeader));
     }
-    let confirmed_at = || {
-        api.confirmation
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    };
-    let read_age = confirmed_at().map(|at| at.elapsed());
+    let read_age = api.confirmation.lock().map(|at| at.elapsed());
     let leader_age = status
         .quorum_ack_age_ms
         .filter(|_| status.leader == Some(api.core.identity().member))
@@ -47,12 +64,27 @@ pub async fn check(api: &ApiState, caller: &Principal) -> Result<(), Problem> {
     if is_recent(read_age) || is_recent(leader_age) {
         return Ok(());
     }
+    confirm(api).await.map_err(reject)
+}
+
+/// Confirms this member's state periodically, so that a member that served no request before an
+/// outage still accepts tokens during it. Never returns.
+pub async fn keep_confirmed(api: Arc<ApiState>) {
+    loop {
+        let pause = confirm(&api)
+            .await
+            .map_or(RETRY_INTERVAL, |()| CONFIRM_INTERVAL);
+        sleep(pause).await;
+    }
+}
+
+/// Uses a linearizable read, because a heartbeat proves neither that the leader has a quorum nor
+/// that this member has caught up.
+async fn confirm(api: &ApiState) -> Result<(), Unavailable> {
     let started = Instant::now();
-    api.core
-        .read(Consistency::Linearizable)
-        .await
-        .map_err(reject)?;
-    *confirmed_at() = Some(started);
+    api.core.read(Consistency::Linearizable).await?;
+    let mut confirmed_at = api.confirmation.lock();
+    *confirmed_at = Some(started).max(*confirmed_at);
     Ok(())
 }
 

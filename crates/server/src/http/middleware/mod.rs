@@ -2,6 +2,6 @@
 
 pub mod allowed_hosts;
 pub mod auth;
-pub(super) mod freshness;
+pub mod freshness;
 pub mod limiter;
 pub mod peer_login;
