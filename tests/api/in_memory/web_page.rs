@@ -266,3 +266,16 @@ async fn reserved_cache_keys_are_rejected_by_name() {
         assert!(body.to_string().contains("reserved"), "{body}");
     }
 }
+
+#[tokio::test]
+async fn clients_can_use_cache_keys_named_like_routes() {
+    let server = TestServer::new();
+    for key in ["events", "invalidations"] {
+        let path = aegis_updates_api::cache::path(key);
+        let value = json!({ "value": "YWJj", "epoch": 1 });
+        server.send_as_admin("PUT", &path, &value).await;
+        let body = server.send_as_admin("GET", &path, &json!({})).await.body;
+        assert_eq!(body["key"], key);
+        assert_eq!(body["value"], "YWJj");
+    }
+}
