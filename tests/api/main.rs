@@ -22,6 +22,7 @@ mod edits;
 mod failed_writes;
 mod growth;
 mod in_memory;
+mod join_retries;
 mod leader_rejections;
 mod listeners;
 mod member_rejections;

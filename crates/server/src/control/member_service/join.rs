@@ -8,13 +8,14 @@
 use std::time::Duration;
 
 use aegis_updates_core::base::address::host_of;
+use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::base::version;
 use aegis_updates_core::state_machine::commands::{Command, JoinCluster};
 use aegis_updates_core::state_machine::refusal::{Refusal, UnsupportedMember};
 use aegis_updates_core::state_machine::state::{Reply, State};
 use aegis_updates_raft::network::{JOIN, PeerIdentity};
-use aegis_updates_raft::store;
+use aegis_updates_raft::{pki, store};
 
 use super::MemberService;
 use crate::control::peers::client;
@@ -64,6 +65,9 @@ impl MemberService {
             }];
             let refusal = Refusal::VersionUnsupported { version, members };
             return JoinResponse::NotAdmitted(WriteError::Refused(refusal));
+        }
+        if !requests_declared_key(&request) {
+            return JoinResponse::NotAdmitted(WriteError::Refused(Refusal::BadJoinToken));
         }
         let write_request = self
             .replica
@@ -137,6 +141,13 @@ impl MemberService {
             "failed to reach a member that has the CA key: {last_error}"
         ))
     }
+}
+
+/// Returns whether the certificate request is readable and is for the key that the host declared.
+/// Older builds declare none.
+fn requests_declared_key(request: &JoinRequest) -> bool {
+    let requested = pki::public_key_hash(&request.csr_pem).map(Digest::from_bytes);
+    requested.is_ok_and(|requested| request.joiner.key.is_none_or(|key| key == requested))
 }
 
 /// Returns whether an admitted host may receive a certificate. The state machine recognizes a retry
