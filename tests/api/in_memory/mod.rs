@@ -9,8 +9,10 @@ mod client_retries;
 mod openapi;
 mod releases;
 mod response_schemas;
+mod role_content;
 mod streaming_body;
 mod web_page;
+mod withdrawn_access;
 
 use std::iter::successors;
 use std::sync::Arc;

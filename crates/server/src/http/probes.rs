@@ -106,8 +106,11 @@ impl Probes {
         let identity = core.identity();
         if !self.is_local {
             let principal = auth::principal(&self.api, ListenerKind::Network, headers, &state)?;
-            if principal.role() == Role::Cache {
-                return Err(Kind::Forbidden.problem("the cache role cannot read the metrics"));
+            let role = principal.role();
+            if !role.includes(Role::Viewer) {
+                return Err(
+                    Kind::Forbidden.problem(format!("the {role} role cannot read the metrics"))
+                );
             }
         }
         let consensus = core.consensus();

@@ -19,6 +19,7 @@ use futures_util::stream::{self, Stream, TryStreamExt as _};
 use crate::control::service::Unavailable;
 use crate::http::call::Call;
 use crate::http::error::Problem;
+use crate::http::middleware::{auth, freshness};
 use crate::http::route::{Respond, ResponseSpec, SchemaRef, routes};
 
 /// The number of records to read at a time.
@@ -74,11 +75,20 @@ pub fn pages(
     })
 }
 
-/// Exports the journal. If the member shuts down midway, the connection is aborted, so that a
-/// partial export cannot be mistaken for a complete one.
+/// Exports the journal. If the member shuts down midway or the caller's access ends, the connection
+/// is aborted, so that a partial export cannot be mistaken for a complete one.
 async fn export(call: Call) -> Result<Lines, Problem> {
     let last = call.read().await?.state.head.journal.last_index;
-    let lines = pages(&call, 0, last).map_ok(|page| {
+    let records = pages(&call, 0, last).map_err(|unavailable| unavailable.to_string());
+    let call = Arc::new(call);
+    let records = records.and_then(move |page| {
+        let call = Arc::clone(&call);
+        async move {
+            let page = check_access(&call).await.map(|()| page);
+            page.ok_or_else(|| "the caller's access has ended".to_owned())
+        }
+    });
+    let lines = records.map_ok(|page| {
         let mut lines = Vec::new();
         for record in page {
             lines.extend(journal::Record::from(&*record).export_line().into_bytes());
@@ -86,8 +96,14 @@ async fn export(call: Call) -> Result<Lines, Problem> {
         }
         lines
     });
-    let lines = lines.map_err(|unavailable| unavailable.to_string());
     Ok(Lines(Body::from_stream(lines)))
+}
+
+/// Returns `None` once a new request from this caller would be rejected.
+async fn check_access(call: &Call) -> Option<()> {
+    freshness::check(&call.api, &call.principal).await.ok()?;
+    let state = call.api.core.read(Consistency::Local).await.ok()?.state;
+    auth::check_still_valid(&call.api, &call.principal, &call.headers, &state)
 }
 
 async fn verify(call: Call) -> Result<JournalVerification, Problem> {
