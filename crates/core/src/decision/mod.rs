@@ -33,6 +33,7 @@ pub mod permit;
 pub mod quorum;
 mod recovery;
 mod replication;
+pub mod restores;
 pub mod rollback;
 pub mod rollout;
 pub mod wait;

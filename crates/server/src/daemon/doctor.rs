@@ -424,6 +424,13 @@ async fn check_process_manager(config: &Config, path: &Path) -> Option<String> {
 /// Asks the local daemon whether it is in contact with a majority. Passes if no daemon is running.
 async fn check_quorum(config: &Config) -> Option<String> {
     let client = local_client(config, Some(Consistency::Local))?;
+    // Starting the other daemons does not help after a restore, so report that cause first.
+    let summary: Option<Summary> = client.get("/summary").await.ok();
+    let waits = summary.map(|summary| summary.waits).unwrap_or_default();
+    let is_halted = |wait: &Wait| matches!(&*wait.code, "history_diverged" | "majority_restored");
+    if let Some(Wait { detail, .. }) = waits.into_iter().find(is_halted) {
+        return Some(format!("{detail}. Run `aegis-updates status`"));
+    }
     let cluster: Cluster = client.get("/cluster").await.ok()?;
     let stale_for = Millis(cluster.stale_ms?);
     (stale_for > RECONNECT_GRACE).then(|| {

@@ -26,6 +26,7 @@ use crate::config::Config;
 use crate::control::member_service::MemberService;
 use crate::control::service::Service;
 use crate::http::middleware::allowed_hosts::AllowedHosts;
+use crate::http::middleware::freshness;
 use crate::http::state::ApiState;
 use crate::http::transport::certificate::Certificate;
 use crate::http::transport::listen;
@@ -151,6 +152,10 @@ pub fn serve(
     } = listeners;
     member_service.set_api_expiry(tls.as_deref().and_then(Certificate::expiry));
     let api_state = ApiState::new(service, host_allowlist);
+    let (confirming, stopped) = (freshness::keep_confirmed(api_state.clone()), stop.clone());
+    tasks.spawn(async move {
+        stopped.run_until_cancelled(confirming).await;
+    });
     let routes = router::router(&api_state);
     let acceptor = tls.as_ref().map(Certificate::acceptor);
     let acceptor = acceptor.transpose().map_err(Error::Tls)?;

@@ -147,6 +147,7 @@ pub async fn log_rejoin_instructions(
              members have the missing entries. To rejoin, run `aegis-updates cluster remove {node}` \
              and `aegis-updates cluster join-token` on another member. Then stop this daemon, run \
              `aegis-updates cluster join --join-token-file FILE` here, and start the daemon again. If \
+             there is no quorum, follow `aegis-updates status` on an intact member instead. If \
              nothing was restored, raft/db/*.log in node.data_dir was truncated: see {RUNBOOK}"
         );
         sleep(LOG_INTERVAL).await;

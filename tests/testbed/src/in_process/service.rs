@@ -59,6 +59,7 @@ struct Inner {
     unavailable_after_write: Option<Unavailable>,
     /// The host's wall clock, which only `advance_clock` moves.
     local_wall_ms: u64,
+    adjust_status: fn(&mut RaftStatus),
 }
 
 const ME: MemberId = MemberId(1);
@@ -77,6 +78,7 @@ impl InMemoryService {
                 unavailable: None,
                 unavailable_after_write: None,
                 local_wall_ms: FORMED_WALL_MS,
+                adjust_status: |_| {},
             }),
             applied: watch::Sender::new(0),
         });
@@ -99,6 +101,11 @@ impl InMemoryService {
     /// Makes writes and linearizable reads fail for this reason.
     pub fn set_unavailable(&self, reason: Unavailable) {
         self.locked().unavailable = Some(reason);
+    }
+
+    /// Changes the reported Raft status, which is that of a healthy leader by default.
+    pub fn adjust_status(&self, adjust: fn(&mut RaftStatus)) {
+        self.locked().adjust_status = adjust;
     }
 
     /// Advances the host's wall clock without appending an entry.
@@ -248,7 +255,7 @@ impl StateService for InMemoryService {
 
 impl StatusService for InMemoryService {
     fn consensus(&self) -> RaftStatus {
-        RaftStatus {
+        let mut status = RaftStatus {
             leader: Some(ME),
             term: 1,
             role: "leader".into(),
@@ -264,7 +271,9 @@ impl StatusService for InMemoryService {
             removed: false,
             removed_hosts: Vec::new(),
             lost: None,
-        }
+        };
+        (self.locked().adjust_status)(&mut status);
+        status
     }
 
     fn identity(&self) -> Identity {

@@ -10,6 +10,7 @@ use aegis_updates_api::cluster::{
 use aegis_updates_api::summary::{Summary, SummaryInputs};
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
+use aegis_updates_core::decision::restores;
 use aegis_updates_core::decision::wait_reasons;
 use aegis_updates_core::decision::wait_reasons::REPLACING_CA;
 use aegis_updates_core::state_machine::commands::{ChangeSettings, RaiseVersion};
@@ -66,14 +67,21 @@ async fn summary(call: Call) -> Result<Summary, Problem> {
     let identity = core.identity();
     // A removed member, or one with an outdated store, takes no part in Raft, so it cannot tell
     // that there is no leader.
-    let has_leader =
-        consensus.outdated || consensus.removed || consensus.leader.is_some() && has_quorum;
+    let has_leader = consensus.outdated
+        || consensus.removed
+        || consensus.halted.is_some()
+        || consensus.leader.is_some() && has_quorum;
+    let mut restored = Vec::new();
+    if !consensus.outdated && !consensus.removed && consensus.halted.is_none() {
+        restored.extend(consensus.restored.iter().map(restores::restored_peer));
+    }
     // A wait is something that the cluster is waiting for, such as an unreachable host.
     let waits = match has_leader {
         true if consensus.removed => {
             let is_serving = core.readiness().database_ready;
             Some(vec![wait_reasons::removed(&identity.node, is_serving)])
         }
+        true if consensus.halted.is_some() => consensus.halted.map(|wait| vec![wait]),
         // This member's store was replaced by an older copy. The leader would only report it as
         // unreachable.
         true if consensus.outdated => Some(vec![wait_reasons::outdated(&identity.node)]),
@@ -84,6 +92,11 @@ async fn summary(call: Call) -> Result<Summary, Problem> {
         false => None,
     };
     let mut waits = waits.unwrap_or_default();
+    // The leader sees a restored member only as unreachable.
+    waits.retain(|wait| {
+        wait.code != "daemon_silent" || restored.iter().all(|it| it.subject != wait.subject)
+    });
+    waits.splice(..0, restored.iter().cloned());
     let removed_hosts = consensus.removed_hosts.iter();
     waits.extend(removed_hosts.map(|address| wait_reasons::removed_host_running(address)));
     let inputs = SummaryInputs {
@@ -96,7 +109,11 @@ async fn summary(call: Call) -> Result<Summary, Problem> {
         wall_ms: core.wall_ms(),
     };
     let expiries = core.certificate_expiries();
-    Ok(expiries.annotate(Summary::new(&state_read, inputs), core.wall_ms()))
+    let mut summary = Summary::new(&state_read, inputs);
+    if !has_leader {
+        summary.waits.extend(restored);
+    }
+    Ok(expiries.annotate(summary, core.wall_ms()))
 }
 
 /// Raises the cluster version permanently. Daemons that do not support the new version can no

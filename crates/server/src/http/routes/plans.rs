@@ -171,6 +171,9 @@ async fn explain(call: Call) -> Result<Explanation, Problem> {
 /// Asks the leader what the cluster is waiting for. `is_local` is set if the client asked for a
 /// local read.
 async fn current_waits(call: &Call, is_local: bool) -> Result<Vec<Wait>, Problem> {
+    if let Some(halted) = call.api.core.consensus().halted {
+        return Ok(vec![halted]);
+    }
     let response = call.before_deadline(call.api.core.explain()).await;
     match response.unwrap_or(Err(Unavailable::QuorumLost)) {
         Ok(waits) => Ok(waits),
