@@ -1,6 +1,7 @@
 //! Handles the expiry of the certificate files: the renewal at startup, and the `doctor` check.
 
 use aegis_updates_core::base::address::host_of;
+use aegis_updates_core::decision::wait_reasons::WaitKind;
 use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
 
 use super::bootstrap::wall_now;
@@ -42,10 +43,12 @@ fn try_renew(config: &Config, identity: &Identity) -> Result<(), pki::Error> {
     Ok(())
 }
 
-/// Describes the certificates that expire within 30 days or have expired. Needs no daemon.
-pub(super) fn check(config: &Config) -> Option<String> {
+/// Describes the certificates that have expired (`NeedsPerson`) or expire within 30 days (`Offer`).
+/// Needs no daemon.
+pub(super) fn describe(config: &Config, kind: WaitKind) -> Option<String> {
     let mut parts = Vec::new();
-    for wait in read_expiries(config).warnings(unix_ms(wall_now())) {
+    let waits = read_expiries(config).warnings(unix_ms(wall_now()));
+    for wait in waits.into_iter().filter(|wait| wait.kind == kind) {
         parts.push(wait.detail);
         parts.extend(wait.next);
         parts.extend(

@@ -129,7 +129,10 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
         "stored files",
         (!unusable.is_empty()).then(|| unusable.join("; ")),
     );
-    report("certificate expiry", super::certificates::check(config));
+    report(
+        "certificate expiry",
+        super::certificates::describe(config, WaitKind::NeedsPerson),
+    );
     let identity = identity.ok().flatten();
     let cluster = identity.as_ref().map(|identity| identity.cluster.clone());
     let installed = config.database.install();
@@ -249,7 +252,9 @@ pub async fn warnings(config: &Config) -> Vec<(&'static str, String)> {
         let releases: Releases = client.get("/releases").await.ok()?;
         releases.url.is_none().then_some(warning)
     };
+    let expiring = super::certificates::describe(config, WaitKind::Offer);
     let warnings = [
+        ("certificate renewal", expiring.as_deref()),
         ("database user", same_user),
         ("release origins", unrestricted.await),
     ];
