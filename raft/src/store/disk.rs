@@ -88,7 +88,11 @@ impl Disk {
             .unwrap_or_default();
         let appended = database.meta(key::APPENDED)?.unwrap_or_default();
         let reports = Mutex::new(Reports::load(&database)?);
-        let comparison = Mutex::new(Comparison::load(&database, applied.history)?);
+        let comparison = Mutex::new(Comparison::load(
+            &database,
+            applied.history,
+            identity.incarnation,
+        )?);
         let database = Arc::new(database);
         Ok(Self {
             wal: Wal::start(database.clone())?,

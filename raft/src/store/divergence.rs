@@ -3,6 +3,8 @@
 use std::io;
 use std::sync::{MutexGuard, PoisonError};
 
+use serde::{Deserialize, Serialize};
+
 use super::columns::key;
 use super::database::Database;
 use super::disk::Disk;
@@ -12,6 +14,14 @@ use crate::platform::rocks::WriteBatch;
 use crate::types::{LogIdRecord, VoteRecord};
 use crate::view::HistoryView;
 
+/// The stored mark. An earlier release's recovery does not delete it, so it applies only to the
+/// incarnation that it names.
+#[derive(Serialize, Deserialize)]
+struct Mark {
+    incarnation: u64,
+    index: u64,
+}
+
 pub(super) struct Comparison {
     /// A copy of `AppliedRow::history`.
     history: History,
@@ -20,9 +30,16 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
-    pub(super) fn load(database: &Database, history: History) -> io::Result<Self> {
+    pub(super) fn load(
+        database: &Database,
+        history: History,
+        incarnation: u64,
+    ) -> io::Result<Self> {
+        let mark = database.meta::<Mark>(key::DIVERGED)?;
         let view = HistoryView {
-            diverged_at: database.meta(key::DIVERGED)?,
+            diverged_at: mark
+                .filter(|mark| mark.incarnation == incarnation)
+                .map(|mark| mark.index),
             ..HistoryView::default()
         };
         Ok(Self { history, view })
@@ -111,7 +128,35 @@ impl Disk {
         }
         comparison.view.diverged_at = Some(index);
         let mut batch = WriteBatch::default();
-        self.database.put_meta(&mut batch, key::DIVERGED, &index)?;
+        let mark = Mark {
+            incarnation: self.identity.incarnation,
+            index,
+        };
+        self.database.put_meta(&mut batch, key::DIVERGED, &mark)?;
         self.database.write(batch)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fatal::Fatal;
+    use crate::store::{Identity, Presence};
+
+    #[test]
+    fn mark_of_another_incarnation_is_ignored() {
+        let directory = tempfile::tempdir().unwrap();
+        let identity = Identity {
+            cluster: "test".to_owned(),
+            member: 1,
+            incarnation: 1,
+        };
+        let fatal = Fatal::new(|reason| panic!("{reason}"));
+        let store = Store::open(directory.path(), identity, Presence::MayBeNew, fatal).unwrap();
+        store.disk.mark_diverged(7).unwrap();
+        for (incarnation, expected) in [(1, Some(7)), (2, None)] {
+            let loaded = Comparison::load(&store.disk.database, History::default(), incarnation);
+            assert_eq!(loaded.unwrap().view.diverged_at, expected);
+        }
     }
 }
