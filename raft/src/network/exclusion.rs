@@ -65,7 +65,7 @@ impl Exclusion<'_> {
     }
 
     /// A copy from when this member was the only voter elects itself before any peer can object.
-    /// Excluding that member is enough, so its history must not stop the intact majority.
+    /// Once it knows that it is outdated, it withholds its history to spare the intact majority.
     fn is_outdated_sole_voter(&self, known_report: u64) -> io::Result<bool> {
         let membership = self
             .raft
