@@ -118,8 +118,8 @@ impl Member {
     }
 
     /// A sole voter needs no peer to commit or read, so both operations check this first.
-    fn is_diverged(&self) -> bool {
-        *self.0.participation.borrow() == Participation::Diverged
+    fn is_halted(&self) -> bool {
+        *self.0.participation.borrow() == Participation::Diverged || self.has_missed_removal()
     }
 
     /// A cheaper alternative to `view` for callers that need only the leader, term, role or applied
@@ -149,6 +149,12 @@ impl Member {
     /// briefly to a member that is being added.
     pub fn is_rejected_as_removed(&self) -> bool {
         self.0.network.removals().is_rejected()
+    }
+
+    /// Returns whether a peer has proved a removal that this member's own log lacks. The member
+    /// then rejects Raft requests, proposals and linearizable reads.
+    pub fn has_missed_removal(&self) -> bool {
+        self.0.network.removals().has_missed_removal(&self.0.raft)
     }
 
     /// Returns the ID and address of each removed member that has recently called this one.

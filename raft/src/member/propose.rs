@@ -46,7 +46,7 @@ impl Member {
         payload: Payload,
         timeout: Duration,
     ) -> Result<Reply, WriteError<R>> {
-        if self.is_diverged() {
+        if self.is_halted() {
             return Err(WriteError::NotWritten(Unavailable::NoLeader));
         }
         let deadline = Instant::now() + timeout;

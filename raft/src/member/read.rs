@@ -19,7 +19,7 @@ impl Member {
     /// Gets a read index from the leader, waits until it is applied here and returns it. Reads of
     /// the application's state after this call are linearizable.
     pub async fn read_index(&self, timeout: Duration) -> Result<u64, Unavailable> {
-        if self.is_diverged() {
+        if self.is_halted() {
             return Err(Unavailable::NoLeader);
         }
         let deadline = Instant::now() + timeout;

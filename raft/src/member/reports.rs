@@ -114,6 +114,10 @@ impl Reporter {
         let responses = self
             .exchange(self.disk.current_report().await?, peers)
             .await?;
+        // Removed members that were restored together must not verify each other.
+        if self.network.removals().has_missed_removal(&self.raft) {
+            return Ok(false);
+        }
         let trusted = responses
             .iter()
             .filter(|(_, response)| response.store_is_current);

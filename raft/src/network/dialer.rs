@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::connections::{Connections, Lane};
 use super::faults::{FaultAction, Faults, MessageKind};
-use super::removals::{REMOVED_HEADER, Removals};
+use super::removals::{ABSENT_AT_HEADER, REMOVED_HEADER, Removals};
 use crate::pki::CertIdentity;
 use crate::types::MembershipRecord;
 
@@ -133,6 +133,10 @@ impl Dialer {
                 .await?;
             let says_removed = response.headers().contains_key(REMOVED_HEADER);
             self.removals.record_response(to, says_removed);
+            let absent_at = response.headers().get(ABSENT_AT_HEADER);
+            if let Some(index) = absent_at.and_then(|index| index.to_str().ok()?.parse().ok()) {
+                self.removals.record_absence(index);
+            }
             Ok(response)
         };
         let timed_out = || {

@@ -102,6 +102,15 @@ impl Routes {
         }
     }
 
+    /// Returns the log index of the committed membership, if that lacks `member`.
+    pub(super) fn absent_at(&self, member: u64) -> Option<u64> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let committed = MembershipRecord::from(&*metrics.committed_membership_config);
+        let index = committed.log_id?.index;
+        (!committed.membership.contains(member)).then_some(index)
+    }
+
     /// Called when a connection from `member` closes.
     pub(super) fn connection_closed(&self, member: u64) {
         self.leader_contact.connection_closed(member);
@@ -168,6 +177,9 @@ impl Routes {
     fn check_participation(&self, known_report: u64) -> Result<(), ErrorResponse> {
         let state = self.exclusion().update(known_report).map_err(unavailable)?;
         match state {
+            Participation::Full if self.network.removals().has_missed_removal(&self.raft) => {
+                Err(unavailable("this member was removed from the cluster"))
+            }
             Participation::Full => Ok(()),
             Participation::Verifying | Participation::Outdated | Participation::Diverged => {
                 Err(unavailable(state))

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::channel::Acceptor;
-use super::removals::REMOVED_HEADER;
+use super::removals::{ABSENT_AT_HEADER, REMOVED_HEADER};
 use super::routes::{PeerStatus, Routes, error_response};
 use super::wire::{JOIN, PREFIX};
 use super::{Body, Handler, JoinFilter, PeerIdentity};
@@ -179,6 +179,11 @@ impl Router {
             if status == PeerStatus::Removed {
                 self.routes.network.removals().record_caller(member, remote);
                 response.headers_mut().insert(REMOVED_HEADER, member.into());
+                if let Some(index) = self.routes.absent_at(member) {
+                    response
+                        .headers_mut()
+                        .insert(ABSENT_AT_HEADER, index.into());
+                }
             }
             return response;
         }

@@ -10,7 +10,9 @@ use aegis_updates_raft::view::Participation;
 use crate::restored::{
     copy_of, put_via_leader, restore_and_start, shut_down, wait_for_participation,
 };
-use crate::support::{Host, LONG_TIMEOUT, TestCluster, assert_converged, identity, node, put};
+use crate::support::{
+    Host, LONG_TIMEOUT, TestCluster, assert_converged, eventually, identity, node, put,
+};
 
 type Rule = fn(u64, u64, MessageKind) -> bool;
 
@@ -111,4 +113,46 @@ async fn divergence_survives_a_restart_and_ends_with_recovery() {
     assert_eq!(second.app.rows()[&b"admin"[..]], b"=valid");
     assert_eq!(*second.member.participation().borrow(), Participation::Full);
     shut_down(&[&first, &second]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replaced_members_stop_once_they_reach_a_current_member() {
+    let mut cluster = TestCluster::new();
+    let allow_all: Rule = |_, _, _| true;
+    let filter = Arc::new(Filter(Mutex::new(allow_all)));
+    cluster.faults = Some(filter.clone());
+    let [first, second, third] = <[Host; 3]>::try_from(cluster.form(3).await).ok().unwrap();
+    assert_converged(&[&first, &second, &third]).await;
+    filter.allow(|_, _, kind| kind != MessageKind::Report);
+    let backups = [2, 3].map(|id| copy_of(&cluster.store_dir(id)));
+    filter.allow(allow_all);
+    let (fourth, fifth) = (cluster.start(4).await, cluster.start(5).await);
+    for (old, new) in [(2, &fourth), (3, &fifth)] {
+        let (leader, id) = (&first.member, new.member.id());
+        leader
+            .add_learner(id, node(id, &new.address), LONG_TIMEOUT)
+            .await
+            .unwrap();
+        leader.promote(id, LONG_TIMEOUT).await.unwrap();
+        leader.remove(old, LONG_TIMEOUT).await.unwrap();
+    }
+    shut_down(&[&second, &third]).await;
+    filter.allow(|from, to, _| matches!(from, 2 | 3) == matches!(to, 2 | 3));
+    let second = restore_and_start(&mut cluster, 2, &backups[0]).await;
+    let third = restore_and_start(&mut cluster, 3, &backups[1]).await;
+    put_via_leader(&[&second, &third], "admin", "valid").await;
+    // Late replication from member 1 would reveal the fork instead of the removal.
+    filter.allow(|from, to, kind| {
+        !matches!((from, to), (1 | 4 | 5, 2 | 3)) || kind == MessageKind::Response
+    });
+    for host in [&second, &third] {
+        eventually("the member learns of its removal", || {
+            host.member.has_missed_removal()
+        })
+        .await;
+        assert!(put(host, "after", "it").await.is_err());
+        assert!(host.member.read_index(LONG_TIMEOUT).await.is_err());
+    }
+    put_via_leader(&[&first, &fourth, &fifth], "after", "it").await;
+    shut_down(&[&first, &second, &third, &fourth, &fifth]).await;
 }

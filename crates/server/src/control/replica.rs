@@ -226,13 +226,15 @@ impl Replica {
         self.member().participation().borrow().is_excluded()
     }
 
-    /// Whether the cluster has removed this member: a peer says so, and the leader does not respond.
+    /// Whether the cluster has removed this member: a peer proves it, or a peer reports it and the
+    /// leader does not respond.
     pub fn is_removed(&self) -> bool {
         // A member that is still joining can be rejected in the same way, but has no state yet.
-        self.member().is_rejected_as_removed()
-            && self.member().history().diverged_at.is_none()
+        let is_rejected = self.member().is_rejected_as_removed()
             && self.state().head.cluster.is_some()
-            && self.commit_age() > HEALTH_AGE_MAX.as_duration()
+            && self.commit_age() > HEALTH_AGE_MAX.as_duration();
+        (is_rejected || self.member().has_missed_removal())
+            && self.member().history().diverged_at.is_none()
     }
 
     /// Rejects a command that needs a later cluster version. In the log, it would stop the members
