@@ -66,12 +66,21 @@ async fn assert_only_monitoring_works(server: &TestServer) {
         "/summary",
         "/cluster",
         "/nodes",
+        "/nodes/node-1",
+        "/version",
+        "/status/p-1",
+        "/history",
         "/plans",
         "/plans/p-1",
         "/plans/p-1/explain",
     ];
     for route in ROUTES.iter() {
-        let mut path = sample_path(&route.path.replace("{id}", "p-1"));
+        let mut path = sample_path(
+            &route
+                .path
+                .replace("{id}", "p-1")
+                .replace("{node}", "node-1"),
+        );
         let is_allowed = ["/session", "/whoami"].contains(&route.path)
             || (!route.is_write() && status_paths.contains(&path.as_str()));
         if route.query.iter().any(|(name, _)| *name == "consistency") {
@@ -110,7 +119,7 @@ async fn idle_follower_accepts_tokens_during_a_short_outage() {
     let server = follower_with_plan().await;
     assert!(keep_confirmed(server.api.clone()).now_or_never().is_none());
     server.service.set_unavailable(Unavailable::NoLeader);
-    for path in ["/version?consistency=local", "/plans/p-1/events"] {
+    for path in ["/journal?consistency=local", "/plans/p-1/events"] {
         let frame = open(&server, path).await.frame().await;
         assert!(matches!(frame, Some(Ok(_))), "{path}");
     }

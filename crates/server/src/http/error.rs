@@ -116,7 +116,7 @@ impl From<Unavailable> for Problem {
     fn from(unavailable: Unavailable) -> Self {
         let remedy = match unavailable {
             Unavailable::QuorumLost => {
-                "restore a majority of the members; until then, read this member's state with `--consistency local` (`?consistency=local` in the API)"
+                "restore a majority of the members; until then, read this member's state with `--consistency local` (`?consistency=local` in the API); for more than status, use this host's control socket without a token"
             }
             Unavailable::NoLeader => {
                 "retry in a second, after the leader election; if a majority of the members is permanently lost, stop the daemon on a surviving host and run `aegis-updates cluster recover` there"

@@ -17,11 +17,15 @@ const TRUST_PERIOD: Duration = Duration::from_secs(60);
 /// The time between background confirmations. Each costs the leader one round of heartbeats.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// The routes that `status` and `explain` read, in any output format.
-const STATUS_PATHS: [&str; 6] = [
+/// The routes that `status` and `explain` read, in any output format, and their equivalents.
+const STATUS_PATHS: [&str; 10] = [
     "/summary",
     "/cluster",
     "/nodes",
+    "/nodes/{node}",
+    "/version",
+    "/status/{id}",
+    "/history",
     "/plans",
     "/plans/{id}",
     "/plans/{id}/explain",
