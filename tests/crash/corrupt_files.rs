@@ -175,6 +175,12 @@ impl Rig {
         self.start();
         let startup = self.wait_for_startup().await?;
         let name = first.file_name().unwrap().to_str().unwrap();
+        if name == "ca.key" && harm == Harm::Truncate {
+            ensure(
+                startup == Startup::Agrees,
+                "a truncated ca.key stopped the daemon",
+            )?;
+        }
         // The number of a deleted write-ahead log is unknown.
         let names_file = |text: &str| text.contains(name) || text.contains(patterns[0]);
         let outcome = match (report, startup) {

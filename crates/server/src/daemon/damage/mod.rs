@@ -80,7 +80,6 @@ pub fn find_all(config: &Config) -> Vec<Damage> {
             None => Ok(()),
         }),
         check_store(config, &dirs),
-        tls::check_authority_keys(&dirs.tls),
         check_ledger(config, &dirs),
         check_marker(config),
     ];
@@ -106,7 +105,7 @@ pub fn check_before_start(config: &Config) -> Result<(), Error> {
         return Ok(());
     };
     tls::check_member(&dirs.tls)
-        .and_then(|()| tls::check_authority_keys(&dirs.tls))
+        .and_then(|()| tls::check_authority_keys_readable(&dirs.tls))
         .and_then(|()| check_ledger(config, &dirs))
         .and_then(|()| check_marker(config))
         .map_err(to_error)?;
@@ -139,7 +138,7 @@ pub fn check_leftovers(config: &Config) -> Result<(), files::Error> {
     check_marker(config)?;
     check_pending_join(&dirs)?;
     if !migration::is_needed(&dirs.data_dir) {
-        tls::check_authority_keys(&dirs.tls)?;
+        tls::check_authority_keys_readable(&dirs.tls)?;
         check_ledger(config, &dirs)?;
     }
     Ok(())
@@ -214,6 +213,7 @@ fn check_auxiliary_files(dirs: &DataDirectory) -> Vec<Result<(), Damage>> {
     let mut checks = vec![
         check_pending_join(dirs),
         check_expected_root(dirs.trust.join("expected-root")),
+        tls::check_authority_keys(&dirs.tls),
         tls::check_issuer(&dirs.tls),
     ];
     for path in documents {

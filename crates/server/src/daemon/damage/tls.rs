@@ -39,6 +39,15 @@ pub(super) fn check_issuer(tls: &Path) -> Result<(), Damage> {
     }
 }
 
+/// The daemon starts with any `ca.key` that it can read, and a voter fetches a missing key again.
+pub(super) fn check_authority_keys_readable(tls: &Path) -> Result<(), Damage> {
+    let path = tls.join("ca.key");
+    if path.exists() {
+        read_text(&path, Repair::SetAside)?;
+    }
+    Ok(())
+}
+
 /// Checks `ca.key`, which may be missing or empty on a member that does not vote.
 pub(super) fn check_authority_keys(tls: &Path) -> Result<(), Damage> {
     let path = tls.join("ca.key");
