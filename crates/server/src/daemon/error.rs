@@ -68,6 +68,11 @@ impl Error {
             Self::Listen { source, .. } if source.kind() == io::ErrorKind::AddrNotAvailable => {
                 EXIT_FAILED
             }
+            Self::Form(bootstrap::Error::Directories(error))
+                if error.source.kind() == io::ErrorKind::AddrInUse =>
+            {
+                EXIT_CONFIGURATION
+            }
             Self::Format(crate::migration::Error::InUse(_)) => EXIT_FAILED,
             Self::Marker(marker::Error::Io(error)) if json_file::is_too_new(error) => EXIT_STORAGE,
             Self::NoCluster

@@ -2,7 +2,7 @@
 //! would use up the token and leave the cluster with a member that never responds.
 
 use std::io::{self, ErrorKind};
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
 use aegis_updates_host::binary::{require_space, require_writable};
@@ -10,6 +10,8 @@ use aegis_updates_host::files::{self, io_context};
 
 use super::data_directory::DataDirectory;
 use super::doctor::is_daemon_running;
+use super::error::Error;
+use super::listeners;
 use crate::config::Config;
 
 /// Enough for the credentials and a new Raft store.
@@ -35,12 +37,7 @@ pub fn check(config: &Config, dirs: &DataDirectory) -> Result<(), files::Error> 
         let error = io::Error::new(ErrorKind::AddrInUse, why);
         return Err(io_context("listen on", &config.node.control_socket)(error));
     }
-    for (key, address) in [
-        ("listen.api", config.listen.api),
-        ("listen.members", config.listen.members),
-        ("listen.probes", config.listen.probes),
-        ("listen.agent_check", config.listen.agent_check),
-    ] {
+    for (key, address) in addresses(config) {
         if let Err(error) = TcpListener::bind(address)
             && is_address_error(&error)
         {
@@ -55,6 +52,25 @@ pub fn check(config: &Config, dirs: &DataDirectory) -> Result<(), files::Error> 
     Ok(())
 }
 
+/// Returns each listen address with its configuration key.
+pub fn addresses(config: &Config) -> [(&'static str, SocketAddr); 4] {
+    [
+        ("listen.api", config.listen.api),
+        ("listen.members", config.listen.members),
+        ("listen.probes", config.listen.probes),
+        ("listen.agent_check", config.listen.agent_check),
+    ]
+}
+
+/// Waits for unassigned addresses, because a daemon that joins during boot can start before the
+/// network is configured.
+pub async fn wait_for(addresses: &[(&str, SocketAddr)]) -> Result<(), Error> {
+    for (_, address) in addresses {
+        listeners::bind(*address).await?;
+    }
+    Ok(())
+}
+
 /// Returns whether an address is unusable for any user. The daemon may have more privileges than
 /// this command.
 pub fn is_address_error(error: &io::Error) -> bool {
@@ -62,4 +78,24 @@ pub fn is_address_error(error: &io::Error) -> bool {
         error.kind(),
         ErrorKind::AddrInUse | ErrorKind::AddrNotAvailable
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::bootstrap;
+
+    #[tokio::test]
+    async fn busy_address_exits_with_78() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let busy = [("listen.api", listener.local_addr().unwrap())];
+        assert_eq!(wait_for(&busy).await.unwrap_err().exit_code(), 78);
+        for (kind, code) in [(ErrorKind::AddrInUse, 78), (ErrorKind::AddrNotAvailable, 1)] {
+            let error = io_context("listen on", Path::new("socket"))(io::Error::from(kind));
+            assert_eq!(
+                Error::Form(bootstrap::Error::Directories(error)).exit_code(),
+                code
+            );
+        }
+    }
 }

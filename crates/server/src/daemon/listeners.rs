@@ -88,7 +88,7 @@ fn host_allowlist(config: &Config) -> AllowedHosts {
 
 /// Binds `address`, retrying while it is unassigned. During boot, the daemon can start before the
 /// network is configured.
-async fn bind(address: SocketAddr) -> Result<TcpListener, Error> {
+pub(super) async fn bind(address: SocketAddr) -> Result<TcpListener, Error> {
     let deadline = Instant::now() + BIND_TIMEOUT;
     let mut has_warned = false;
     loop {

@@ -198,7 +198,10 @@ async fn identity(config: &Config, options: &Options) -> Result<Identity, Error>
         Identity::load(&config.node.data_dir, &config.node.name).map_err(Error::Identity)?;
     match (loaded, &options.join) {
         (Some(identity), _) => Ok(identity),
-        (None, Some(ticket)) => bootstrap::join(config, ticket).await.map_err(Error::Form),
+        (None, Some(ticket)) => {
+            super::join_checks::wait_for(&super::join_checks::addresses(config)).await?;
+            bootstrap::join(config, ticket).await.map_err(Error::Form)
+        }
         (None, None) => Err(Error::NoCluster),
     }
 }
