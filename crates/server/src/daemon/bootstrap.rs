@@ -382,6 +382,12 @@ impl fmt::Display for Error {
                 marker.display()
             ),
             Self::Origins(why) => write!(f, "invalid cluster.url_allow: {why}"),
+            Self::Refused(refusal @ Refusal::BadJoinToken) => write!(
+                f,
+                "the cluster rejected the join request: {refusal}. If an interrupted join left this \
+                 host in `aegis-updates cluster members`, run `aegis-updates cluster remove NODE` on \
+                 a member before you join with a new token"
+            ),
             Self::Refused(refusal) => write!(f, "the cluster rejected the join request: {refusal}"),
             Self::Unreachable(reason) => write!(f, "{reason}; it is safe to retry"),
         }
@@ -389,3 +395,14 @@ impl fmt::Display for Error {
 }
 
 impl std::error::Error for Error {}
+
+#[cfg(test)]
+mod tests {
+    use super::{Error, Refusal};
+
+    #[test]
+    fn refused_token_advises_removing_an_admitted_host() {
+        let message = Error::Refused(Refusal::BadJoinToken).to_string();
+        assert!(message.contains("`aegis-updates cluster remove NODE`"));
+    }
+}
