@@ -73,7 +73,10 @@ groups:
           summary: "{{ $labels.node }} is low on disk space for releases and previous binaries"
           description: Free up disk space. A roll does not start if a host has too little.
       - alert: AegisUpdatesCertificateExpiring
-        expr: aegis_updates_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        # AegisUpdatesCertificateEnds takes over for the API certificate's last 14 days.
+        expr: >-
+          aegis_updates_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+          unless label_replace(aegis_updates_certificate_expiry_seconds < 14 * 86400, "certificate", "api", "job", ".*")
         labels: { severity: ticket }
         annotations:
           summary: "The {{ $labels.certificate }} certificate at {{ $labels.instance }} expires within 30 days, or has expired"

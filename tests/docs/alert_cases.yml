@@ -126,9 +126,14 @@ AegisUpdatesCertificateExpiring:
       aegis_updates_certificate_expiry_timestamp_seconds{certificate="ca"}: "2592060"
     member in a day:
       aegis_updates_certificate_expiry_timestamp_seconds{certificate="member"}: "86400"
-    API expired:
-      aegis_updates_certificate_expiry_timestamp_seconds{certificate="api"}: "1"
+      aegis_updates_certificate_expiry_seconds: "86400"
+    API in 15 days:
+      aegis_updates_certificate_expiry_timestamp_seconds{certificate="api"}: "1296000"
+      aegis_updates_certificate_expiry_seconds: "1296000"
   quiet:
+    API in 13 days, which has its own alert:
+      aegis_updates_certificate_expiry_timestamp_seconds{certificate="api",job="a"}: "1123200"
+      aegis_updates_certificate_expiry_seconds{job="a"}: "1123200"
     CA in just over 30 days:
       aegis_updates_certificate_expiry_timestamp_seconds{certificate="ca"}: "2592180"
 
