@@ -359,6 +359,10 @@ async fn check_status(config: &Config) -> Option<String> {
 }
 
 fn local_client(config: &Config, consistency: Option<Consistency>) -> Option<Client> {
+    // A client would retry until its timeout.
+    if !is_daemon_running(config) {
+        return None;
+    }
     let settings = Settings {
         endpoints: vec![Endpoint::ControlSocket(config.node.control_socket.clone())],
         token: None,
