@@ -57,7 +57,7 @@ async fn failing_receivers_do_not_delay_the_others() {
     stage::observe(&cluster).await;
     let status = (
         "status",
-        "within 30 says 'webhook receiver are failing: it returned 400' au status",
+        "within 30 says 'webhook receiver are failing: through the proxy: it returned 400' au status",
     );
     run_cases(&cluster, &[FAILED_ROLL, status]).await;
     let text = wait_for(WAIT_TIMEOUT, "Slack has the outcome", async || {

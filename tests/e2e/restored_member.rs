@@ -92,7 +92,7 @@ async fn member_restored_from_old_backup_rejoins_without_losing_writes() {
         host.ports.api.address().to_string(),
         [("authorization", bearer.as_str())],
     );
-    let path = "/api/v1/updates/cluster?consistency=local";
+    let path = "/api/v1/updates/tokens?consistency=local";
     let response = request_with_headers("GET", &address, path, None, &headers);
     assert_eq!(response.await.unwrap().status, 503);
     cluster.start_daemon(&other_follower).unwrap();
