@@ -32,6 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::text::quote_log;
 use aegis_updates_core::host_machine::{LaunchConfig, ManagerStatus};
 pub use command::CommandBackend;
 pub use error::Error;
@@ -193,30 +194,13 @@ impl RunningProcess {
     }
 }
 
-/// The number of log lines in the description of a failure, and the characters kept of each.
+/// The number of log lines in the description of a failure.
 const FAILURE_LOG_LINES: usize = 4;
-const FAILURE_LINE_MAX: usize = 160;
 
 /// Formats how the database last exited and what it last logged, for a one-line message.
 fn format_failure(last_exit: Option<String>, log: &[String]) -> Option<String> {
-    let printable = |line: &String| {
-        // A colour code runs from the escape sequence to the first letter.
-        let mut parts = line.split("\x1b[");
-        let mut plain = parts.next().unwrap_or_default().to_owned();
-        plain.extend(parts.filter_map(|part| Some(part.split_once(char::is_alphabetic)?.1)));
-        let characters = plain
-            .trim()
-            .chars()
-            .filter(|character| !character.is_control());
-        characters.take(FAILURE_LINE_MAX).collect::<String>()
-    };
-    let lines: Vec<String> = log
-        .iter()
-        .map(printable)
-        .filter(|line| !line.is_empty())
-        .collect();
     let exit = last_exit.map(|exit| format!("it last ended with {exit}"));
-    let log = (!lines.is_empty()).then(|| format!("last log lines: {}", lines.join(" | ")));
+    let log = quote_log(log);
     let parts: Vec<String> = exit.into_iter().chain(log).collect();
     (!parts.is_empty()).then(|| parts.join("; "))
 }
@@ -279,7 +263,7 @@ mod tests {
         let log = ["\x1b[1;32mINFO\x1b[0m took [5ms]".to_owned()];
         assert_eq!(
             super::format_failure(None, &log).unwrap(),
-            "last log lines: INFO took [5ms]"
+            "last log lines: «INFO took [5ms]»"
         );
     }
 }
