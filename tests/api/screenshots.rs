@@ -1,10 +1,12 @@
-//! Takes screenshots of the web page during a rolling update of 1,000 simulated hosts, for visual
-//! review.
+//! Takes screenshots of the web page during rolling updates of simulated hosts, for visual review
+//! and for the README.
 
 use std::time::Duration;
 
 use aegis_updates_core::access::principal::Role;
+use aegis_updates_core::state_machine::commands::LabelNode;
 use aegis_updates_testbed::in_process::fixtures::secret_of;
+use aegis_updates_testbed::in_process::rig::ME;
 use aegis_updates_testbed::support::browser::Browser;
 
 use super::growth::SimulatedRoll;
@@ -37,6 +39,46 @@ async fn page() {
     };
     tokio::select! {
         () = keep_rolling => {}
+        () = take_screenshots => {}
+    }
+}
+
+/// Shows a roll that is half done. Copy `target/page/readme-wide.png` to `docs/images/web-page.png`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes the README's screenshot"]
+async fn readme() {
+    let browser = Browser::start().await.expect("chromedriver is installed");
+    let mut roll = SimulatedRoll::new(4, Duration::from_secs(1)).await;
+    let names: Vec<_> = roll.rig.state().nodes.keys().cloned().collect();
+    for (node, zone) in names.into_iter().zip(["east", "west", "west", "east"]) {
+        let label = LabelNode {
+            node,
+            set: vec![format!("zone={zone}").parse().unwrap()],
+            remove: Vec::new(),
+        };
+        roll.rig.must_apply(ME, label.into()).await;
+    }
+    let token = secret_of(Role::Operator);
+    browser.sign_in(&roll.rig.api, &token).await;
+    roll.stage().await;
+    for _ in 0..2 {
+        roll.update_next_node().await;
+    }
+    // Stop the third node in its fourth step, the restart.
+    let _ = tokio::time::timeout(Duration::from_millis(3_700), roll.update_next_node()).await;
+    let keep_reporting = async {
+        loop {
+            roll.rig.send_health_samples();
+            tokio::time::sleep(Duration::from_millis(300)).await;
+        }
+    };
+    let take_screenshots = async {
+        browser.wait_for_text("2 of 4 nodes done").await;
+        browser.wait_for_text("3 of 4 nodes in rotation").await;
+        browser.screenshot("readme").await;
+    };
+    tokio::select! {
+        () = keep_reporting => {}
         () = take_screenshots => {}
     }
 }

@@ -1,9 +1,12 @@
 //! Tests the web page's console views in a real browser, against three real daemons: the history,
-//! node details, and starting a roll from its preview.
+//! node details, failures, and starting a roll from its preview.
+
+use std::time::Duration;
 
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::support::browser::Browser;
+use aegis_updates_testbed::support::wait::wait_until;
 
 use crate::web_page::{create_token, roll};
 
@@ -60,10 +63,15 @@ async fn console_shows_history_and_starts_a_previewed_roll() {
     follow_link(&browser, "#history", "p-1 · ").await;
     follow_link(&browser, "#p-1", "plan p-1 completed").await;
     assert!(read_text(&browser, ".timeline").await.contains("updated"));
+    browser.wait_for_text("Returns to 1.0.0 on n1").await;
 
     follow_link(&browser, "#roll", "Download from a URL").await;
     let enter_version = "document.getElementById('roll-version').value = '1.1.0'";
     browser.evaluate(enter_version).await;
+    for (field, value) in [("roll-canary", "1"), ("roll-failure", "pause")] {
+        let enter = format!("document.getElementById('{field}').value = '{value}'");
+        browser.evaluate(&enter).await;
+    }
     browser.click("Preview").await;
     browser.wait_for_text("Preview of 1.1.0").await;
     let preview = read_text(&browser, "#preview").await;
@@ -74,6 +82,10 @@ async fn console_shows_history_and_starts_a_previewed_roll() {
     browser.wait_for_text("UPDATING").await;
     follow_link(&browser, "#history", "p-2 · ").await;
     follow_link(&browser, "#p-2", "plan p-2 started (alice)").await;
+    let details = read_text(&browser, "#detail").await;
+    for expected in ["Pause after 1 node", "Pause for an operator"] {
+        assert!(details.contains(expected), "{expected}: {details}");
+    }
 
     // A viewer sees the running roll, but no controls and no database log.
     browser.click("Sign out").await;
@@ -85,4 +97,52 @@ async fn console_shows_history_and_starts_a_previewed_roll() {
     follow_link(&browser, "#node/n1", "Raft role").await;
     let details = read_text(&browser, "#detail").await;
     assert!(!details.contains("Last log lines"), "{details}");
+}
+
+/// Adds data findings to the plans that the page reads: one on every node, and one only on n2.
+const ADD_FINDINGS: &str = "void (Response.prototype.json = async function () {
+    const body = JSON.parse(await this.text());
+    for (const { node, data_notes } of body.plan?.nodes ?? []) {
+        data_notes.push('shared finding', ...(node === 'n2' ? ['single finding'] : []));
+    }
+    return body;
+})";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn console_shows_a_failure_findings_and_a_dead_host() {
+    let Some(browser) = Browser::start().await else {
+        println!("skipped: needs chromedriver and chromium");
+        return;
+    };
+    let mut cluster = stage::cluster().await;
+    stage::observe(&cluster).await;
+    let token = create_token(&cluster, "alice", &["--role", "operator"]).await;
+    stage::run_cli_ok(&cluster, "n1", &["node", "label", "n2", "zone=east"]).await;
+    let crashing = Recipe::faulty("1.1.0", "crash-at-start");
+    let flags = ["--skip-rehearsal", "--verify-deadline", "8s"];
+    assert_eq!(roll(&cluster, &crashing, &flags).await, Some(11));
+
+    let address = cluster.hosts[0].ports.api.address();
+    browser.sign_in(&address, &token).await;
+    for expected in ["Node\tZone\tVersion\tStatus", "\teast\t", " leader\t"] {
+        browser.wait_for_text(expected).await;
+    }
+    browser.wait_for_text("Database log").await;
+    browser.evaluate(ADD_FINDINGS).await;
+    follow_link(&browser, "#p-1", "On n2: single finding").await;
+    let details = read_text(&browser, "#detail").await;
+    for once in ["shared finding", "Database log", "Rolled back to\n1.0.0"] {
+        assert_eq!(details.matches(once).count(), 1, "{once}: {details}");
+    }
+    assert!(details.contains("On all 3 nodes: shared"), "{details}");
+    assert!(!details.contains("last log lines"), "{details}");
+    browser.screenshot("failed-plan").await;
+
+    cluster.host_mut("n3").unwrap().kill().await.unwrap();
+    follow_link(&browser, "#", "daemon unreachable").await;
+    let is_marked = "!!document.querySelector('.unreachable a[href=\"#node/n3\"]')";
+    wait_until(Duration::from_secs(60), "n3 is marked", async || {
+        browser.evaluate(is_marked).await == true
+    })
+    .await;
 }

@@ -1,8 +1,8 @@
 // Navigation and the read-only views: the roll history, one roll, and one node. The URL fragment selects the view.
 
 import {
-  $, Refused, addView, ask, canOperate, capital, complain, element, fill, line, person, read,
-  told as formatDuration, track, tracks,
+  $, Refused, addView, ask, canOperate, capital, causeOf, complain, element, few, fill, isUnreachable, line, logExcerpt, person,
+  read, told as formatDuration, track, tracks, withCode, zoneOf,
 } from "./page.js";
 
 /**
@@ -28,6 +28,12 @@ const STATUSES = {
   Failed: ["Failed", "bad"],
   RolledBack: ["Rolled back", "warn"],
   Cancelled: ["Cancelled", ""],
+};
+/** The label of each value of `on_node_failure`. The first is the default. */
+export const FAILURE_POLICIES = {
+  rollback_node: "Roll back that node and stop",
+  rollback_all: "Roll back all nodes",
+  pause: "Pause for an operator",
 };
 
 /**
@@ -56,6 +62,86 @@ const describeLoss = ({ model, records, cause }) =>
 export function definitionList(entries) {
   const present = entries.filter(([, value]) => value);
   return element("dl", {}, ...present.flatMap(([term, value]) => [element("dt", {}, term), element("dd", {}, value)]));
+}
+
+/**
+ * @param {{canary: number, on_node_failure: string, hard_fork?: boolean}} strategy
+ * @param {number} nodeCount
+ * @returns {[string, ?string][]} Entries for a definition list.
+ */
+export function strategyEntries({ canary, on_node_failure: policy, hard_fork: isHardFork }, nodeCount) {
+  const pause = canary < nodeCount ? `Pause after ${canary} ${canary === 1 ? "node" : "nodes"}` : "No pause: it includes every node";
+  return [["Canary", canary ? pause : null], ["If a node fails", FAILURE_POLICIES[isHardFork ? "rollback_all" : policy]]];
+}
+
+/**
+ * Lists each distinct text once, with the nodes that it applies to.
+ * @param {Plan} plan
+ * @param {(node: PlanNode) => (?string)[]} textsOf
+ * @returns {[string, string][]}
+ */
+function groupNodes({ nodes }, textsOf) {
+  const groups = new Map();
+  for (const node of nodes) {
+    for (const text of textsOf(node).filter(Boolean)) groups.set(text, [...(groups.get(text) ?? []), node.node]);
+  }
+  const describe = (names) => (names.length > 1 && names.length === nodes.length ? `all ${names.length} nodes` : few(names));
+  return [...groups].map(([text, names]) => [text, describe(names)]);
+}
+
+/** @param {Plan} plan */
+function dataFindings(plan) {
+  const rows = groupNodes(plan, (node) => node.data_notes)
+    .map(([note, nodes]) => element("li", {}, element("b", {}, `On ${nodes}: `), ...withCode(note)));
+  return rows.length ? [element("h3", {}, "Data findings"), element("ul", { className: "findings" }, ...rows)] : [];
+}
+
+/**
+ * Shows the plan's reason, and any node failure that the reason does not include.
+ * @param {Plan} plan
+ */
+function reasons(plan) {
+  const tone = plan.nodes.some((node) => node.class) || plan.status === "Failed" ? "bad" : "";
+  const show = (cause, text) =>
+    element("div", { className: `notice ${tone}` }, element("p", {}, ...withCode(cause)), ...logExcerpt(text));
+  const failed = plan.nodes.filter((node) => node.class && node.detail);
+  const isIncluded = (node) => plan.detail?.includes(causeOf(node.detail));
+  const others = groupNodes(plan, (node) => (failed.includes(node) && !isIncluded(node) ? [causeOf(node.detail)] : []));
+  // The plan's copy of a node's log may be shortened.
+  const fullDetail = failed.find((node) => isIncluded(node) && plan.detail.includes(node.node))?.detail ?? plan.detail;
+  return [
+    ...(plan.detail ? [show(causeOf(plan.detail), fullDetail)] : []),
+    ...others.map(([cause, nodes]) => show(`On ${nodes}: ${cause}`, failed.find((node) => causeOf(node.detail) === cause).detail)),
+  ];
+}
+
+/**
+ * Describes the versions that a rollback restores. Only the newest update has an estimate.
+ * @param {Plan} plan
+ * @param {?object} newest The summary's `newest_update`.
+ * @returns {[string, ?(string | Node)][]} Entries for a definition list.
+ */
+function rollbackEntries(plan, newest) {
+  const versions = (binaryOf) =>
+    groupNodes(plan, (node) => [binaryOf(node)?.version]).map(([version, nodes]) => `${version} on ${nodes}`).join(", ");
+  if (plan.kind === "rollback") return [[plan.status === "Completed" ? "Returned to" : "Target", versions((node) => node.target)]];
+  if (plan.kind !== "update" || plan.data_policy?.rehearse_only) return [];
+  const update = newest?.plan === plan.id ? newest : null;
+  const previous = (applies) => versions((node) => (applies(node) ? node.rollback_target : null));
+  const target = previous((node) => (plan.ended_at ? update?.back.includes(node.node) : node.status !== "RolledBack"));
+  const outlook = target && [
+    `Returns to ${target}${plan.ended_at ? `, in about ${formatDuration(update.back_takes_ms)}` : ""}.`,
+    plan.point_of_no_return && !plan.ended_at && "It is possible only until the first node restarts.",
+    update?.gives_up_writes_on.length && `Data written to ${few(update.gives_up_writes_on)} since the update would be lost.`,
+    update?.back_to_revoked && `That release is revoked (${update.back_to_revoked}).`,
+  ].filter(Boolean).join(" ");
+  const rollback = update?.taken_back_by;
+  return [
+    ["Previous version", target ? null : previous((node) => node.status === "Updated")],
+    ["Rolled back to", previous((node) => node.status === "RolledBack")],
+    ["Rollback", update?.past_no_return ? "Not possible: the update changed the data irreversibly." : outlook],
+    ["Rollback plan", rollback && rollback !== plan.id ? link(rollback, `#${rollback}`) : null],
+  ];
 }
 
 /** @param {Plan} plan */
@@ -122,8 +208,10 @@ function timeline(plan, records) {
   const startOf = (/** @type {PlanNode} */ node) => stepsOf(node)[0]?.begin ?? Number.MAX_SAFE_INTEGER;
   const rows = plan.nodes.toSorted((a, b) => startOf(a) - startOf(b)).map((node) => {
     const isUntouched = plan.ended_at && ["Pending", "Staging", "Staged"].includes(node.status);
-    return element("li", {}, link(node.node, `#node/${node.node}`),
-      span(isUntouched ? "not changed" : formatNodeStatus(node.status), "faint"), track(stepsOf(node), from, until));
+    const status = isUntouched ? "not changed" : formatNodeStatus(node.status);
+    const isLost = !plan.ended_at && isUnreachable(node.node);
+    return element("li", { className: isLost ? "unreachable" : "" }, link(node.node, `#node/${node.node}`),
+      isLost ? span(`daemon unreachable (last status: ${status})`, "doing") : span(status, "faint"), track(stepsOf(node), from, until));
   });
   const keys = [["out", "updating"], ["in", "soaking"], ["failed", "failed"]]
     .map(([className, label]) => element("span", {}, element("i", { className }), ` ${label}`));
@@ -143,7 +231,7 @@ function planLog(plan, records) {
   const described = records.filter((record) => record.told);
   const rows = described.slice(-PLAN_LOG_LINES).map(({ at, actor, reason, told: sentence }) => {
     // The plan's reason can be long, and is already shown above the timeline.
-    const text = plan.detail ? sentence.replace(`: ${plan.detail}`, "") : sentence;
+    const text = plan.detail ? causeOf(sentence).replace(`: ${causeOf(plan.detail)}`, "") : causeOf(sentence);
     const by = actor.startsWith("member") ? "" : ` (${person(actor)})`;
     const why = reason && !sentence.includes(reason) ? `: ${reason}` : "";
     return element("li", {}, element("time", { dateTime: at, title: at }, new Date(at).toLocaleTimeString()), span(text + by + why, ""));
@@ -157,20 +245,26 @@ function planLog(plan, records) {
 
 /**
  * @param {string} id
+ * @param {object} summary
  * @returns {Promise<Node[]>}
  */
-async function planView(id) {
+async function planView(id, summary) {
   /** @type {{plan: Plan}} */
   const { plan } = await read(`/plans/${id}`);
   const isLoaded = await loadJournal(id);
   return [
     element("h2", {}, `${plan.id}: ${planTitle(plan)} `, statusBadge(plan)),
+    ...reasons(plan),
     definitionList([
       ["Created", `${formatTime(plan.created_at)} by ${person(plan.creator)}`],
       ["Approved by", plan.approved_by.join(", ")],
       ["Duration", plan.took_ms == null ? null : formatDuration(plan.took_ms)],
-      ["Reason", plan.detail],
+      ...(plan.kind === "update" ? strategyEntries(plan.strategy, plan.nodes.length || Infinity) : []),
+      ...rollbackEntries(plan, summary.newest_update),
+      ["Rehearsal", plan.data_policy?.skip_rehearsal ? "Skipped" : null],
+      ["Accepted loss", [...new Set([plan.data_policy, plan.rollback_data_policy].flatMap((policy) => policy?.accept_loss ?? []))].join(", ")],
     ]),
+    ...dataFindings(plan),
     line(isLoaded ? "" : "Loading more of the journal…", "faint"),
     ...timeline(plan, journal.records),
     ...planLog(plan, journal.records),
@@ -185,7 +279,7 @@ async function planView(id) {
  * @returns {string}
  */
 function rehearsalResult(plan, node, reported) {
-  const failure = node.detail?.includes("rehears") ? [node.detail] : [];
+  const failure = node.detail?.includes("rehears") ? [causeOf(node.detail)] : [];
   const findings = [...(reported ? [reported] : []), ...failure, ...node.data_notes];
   if (findings.length) return findings.map(capital).join("\n");
   if (plan.data_policy?.skip_rehearsal) return "Skipped";
@@ -218,13 +312,14 @@ async function nodeView(name) {
   /** @type {Plan | undefined} */
   const plan = plans.find(({ kind, nodes }) => kind === "update" && nodes.some(isThisNode));
   const progress = plan?.nodes.find(isThisNode);
-  const health = node.healthy ? "Healthy" : capital(node.remarks.unwell ?? "unhealthy");
+  const health = node.healthy ? "Healthy" : capital(causeOf(node.remarks.unwell ?? "unhealthy"));
   const rotation = node.ready && !node.drained ? "in rotation" : "out of rotation";
   const follower = node.voter ? "Follower" : "Learner";
   const previous = progress?.status === "Updated" ? progress.rollback_target?.version : null;
   const details = definitionList([
     ["Status", node.reachable ? `${health}, ${rotation}` : "Daemon unreachable"],
     ["Raft role", node.leads ? "Leader" : follower],
+    ["Zone", zoneOf(node)],
     ["Database version", node.version ?? "Unknown"],
     ["Previous version", previous === node.version ? null : previous],
     ["Daemon version", node.remarks.updater],
@@ -233,7 +328,7 @@ async function nodeView(name) {
     ["Mode", node.watched ? "Observe-only" : null],
     ["Marked down", node.marked_down],
     ["Drift", node.drifted],
-    ["Problem", node.remarks.trouble],
+    ["Problem", causeOf(node.remarks.trouble ?? "")],
     ["Missing data", node.remarks.data?.missing.join(", ")],
     ["Lost data", node.losses?.map(describeLoss).join("\n")],
     ["Last update", plan && element("span", {}, link(`${plan.id}: ${planTitle(plan)}`, `#${plan.id}`), " ", statusBadge(plan))],
@@ -244,8 +339,8 @@ async function nodeView(name) {
 }
 
 /**
- * The fragment pattern, navigation tab and builder of each view. The builder receives the captured group.
- * @type {[RegExp, string, (argument: string) => Promise<Node[]>][]}
+ * The fragment pattern, navigation tab and builder of each view. The builder receives the captured group and the summary.
+ * @type {[RegExp, string, (argument: string, summary: object) => Promise<Node[]>][]}
  */
 const ROUTES = [
   [/^#history(?:\/(p-\d+))?$/, "#history", historyView],
@@ -254,10 +349,10 @@ const ROUTES = [
 ];
 
 /** Shows the view that the URL fragment selects, and refreshes its content. */
-async function showSelectedView() {
+async function showSelectedView(summary) {
   const { hash } = location;
   const [pattern, routeTab, build] = ROUTES.find(([candidate]) => candidate.test(hash)) ?? [];
-  const content = await build?.(pattern.exec(hash)[1]).catch((error) => {
+  const content = await build?.(pattern.exec(hash)[1], summary).catch((error) => {
     // The polling loop handles expired sessions, rate limits and outages.
     if (!(error instanceof Refused && [400, 404].includes(error.status))) throw error;
     const message = line("");

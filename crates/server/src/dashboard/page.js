@@ -5,6 +5,8 @@ const $ = (id) => document.getElementById(id);
 // Between two looks, with a plan at work and without. Other pages share a daemon's answer for SHARED.
 const SOON = 2000, LATER = 5000, SHARED = 1000;
 const NODES_SHOWN = 15, DONE_SHOWN = 4, WAITS_SHOWN = 6;
+// How long the zones and the leader of a large cluster are cached. Its node list is expensive to read.
+const MEMBERS_MAX_AGE = 15000;
 const WORDS = {
   ok: "OK", updating: "UPDATING", restarting: "RESTARTING", maintenance: "MAINTENANCE", going_back: "GOING BACK",
   attention: "ATTENTION", starting: "STARTING", no_quorum: "NO QUORUM",
@@ -24,7 +26,7 @@ const COLOURS = { ok: "good", going_back: "warn", attention: "bad", no_quorum: "
 const AWAY = ["Draining", "Drained", "Flushing", "BackingUp", "Swapping", "Restarting", "Verifying", "Rejoining"];
 
 let role = null;
-/** @type {(() => Promise<void>)[]} The views of other modules, refreshed on every poll. */
+/** @type {((summary: object) => Promise<void>)[]} The views of other modules, refreshed on every poll. */
 const views = [];
 let showsAll = false;
 let timer = null;
@@ -38,6 +40,7 @@ let awaited = "";
 let crowd = 1;
 // What is known of the plan whose steps are drawn.
 let drawn = { plan: null, cursor: null, records: [] };
+let members = { readAt: -Infinity, byName: new Map() };
 
 class Refused extends Error {
   constructor(status, body) {
@@ -99,8 +102,32 @@ const line = (textContent, className = "") => element("p", { textContent, classN
 // What has not changed stays, and with it a selection, the focus, and a click that is under way.
 function fill(parent, children) {
   const old = [...parent.childNodes];
+  // Keep the logs that the user expanded.
+  const expanded = [...parent.querySelectorAll(".excerpt[open]")].map((log) => log.textContent);
+  for (const log of children.flatMap((child) => [...child.querySelectorAll?.(".excerpt") ?? []])) {
+    log.open = expanded.includes(log.textContent);
+  }
   const isSame = old.length === children.length && old.every((child, at) => child.isEqualNode(children[at]));
   if (!isSame) parent.replaceChildren(...children);
+}
+
+/** @type {(message: string) => (string | Node)[]} Formats the commands and settings that a message marks with backticks. */
+const withCode = (message) => message.split("`").map((part, index) => (index % 2 ? element("code", {}, part) : part));
+
+/** Matches the log that a failure message quotes. `base::text` in the core crate defines the format. */
+const QUOTED_LOG = /(?:; )?last log lines: «([^»]*)»?/g;
+
+/** @type {(text: string) => string} */
+const causeOf = (text) => text.replace(QUOTED_LOG, "");
+
+/**
+ * @param {string} text
+ * @returns {Node[]} The log lines in a failure's text, collapsed, or nothing if it has none.
+ */
+function logExcerpt(text) {
+  const log = [...text.matchAll(QUOTED_LOG)][0]?.[1].replaceAll(" | ", "\n");
+  const parts = [element("summary", {}, "Database log"), element("pre", {}, log)];
+  return log ? [element("div", {}, element("details", { className: "excerpt" }, ...parts))] : [];
 }
 
 function sentence(wait) {
@@ -108,7 +135,7 @@ function sentence(wait) {
   const since = wait.for_ms >= 1000 ? ` (for ${told(wait.for_ms)})` : "";
   const when = wait.left_ms ? `In ${told(wait.left_ms)} ` : "";
   const next = wait.next ? ` ${capital(`${when}${wait.next}.`)}` : "";
-  return `${named ? wait.detail : capital(wait.detail)}${since}.${next}`;
+  return `${causeOf(named ? wait.detail : capital(wait.detail))}${since}.${next}`;
 }
 
 function command(help) {
@@ -126,7 +153,7 @@ function showWaits({ verdict, waits }) {
   const shown = waits.filter((wait) => wait.code !== "not_approved" && (wait.kind !== "passing" || wait.left_ms != null));
   const parts = shown.slice(0, WAITS_SHOWN).map((wait, number) => {
     // The headline says the first one already.
-    const said = verdict === "attention" && number === 0 ? [] : [line(sentence(wait))];
+    const said = verdict === "attention" && number === 0 ? [] : [line(sentence(wait)), ...logExcerpt(wait.detail)];
     return element("div", {}, ...said, ...wait.help.map(command));
   }).filter((wait) => wait.childNodes.length > 0);
   const more = shown.length - WAITS_SHOWN;
@@ -228,30 +255,48 @@ function mostCommonVersion(nodes) {
   return [...counts].sort((a, b) => b[1] - a[1])[0]?.[0];
 }
 
-function showNodes(nodes, steps, isRolling) {
+/** Reads each node's zone and Raft role, which the summary does not include. */
+async function loadMembers({ nodes }) {
+  if (nodes.length > NODES_SHOWN && performance.now() - members.readAt < MEMBERS_MAX_AGE) return;
+  const response = await ask("GET", "/nodes?consistency=local");
+  members = { readAt: performance.now(), byName: new Map(response.nodes.map((node) => [node.node, node])) };
+}
+
+/** @param {{labels: string[], zone: ?string}} node A `zone` label overrides the configured zone. */
+const zoneOf = ({ labels, zone }) => labels.find((label) => label.startsWith("zone="))?.slice("zone=".length) ?? zone;
+/** @type {(name: string) => boolean} */
+const isUnreachable = (name) => members.byName.get(name)?.reachable === false;
+
+function showNodes({ nodes, verdict }, steps, isRolling) {
   const common = mostCommonVersion(nodes);
   const [sorted, shown] = nodes.length > NODES_SHOWN ? notable(nodes, steps) : [nodes, nodes];
   const all = shown.flatMap((node) => steps.get(node.node) ?? []);
   const [begins, ends] = [all.map((step) => step.begin), all.map((step) => step.end ?? Date.now())];
   const [from, until] = [Math.min(...begins), Math.max(...ends)];
-  fill($("nodes"), shown.map((node) => {
+  fill($("nodes"), shown.flatMap((node) => {
     const long = node.left_ms >= 1000 ? ` for another ${told(node.left_ms)}`
       : node.for_ms >= 1000 ? ` (${told(node.for_ms)})` : "";
     const balancer = node.in_balancer == null ? "" : node.in_balancer ? "in" : "out";
     const title = { in: "In rotation", out: "Out of rotation" }[balancer] ?? "Daemon unreachable";
-    const row = element("li", { className: /^(unhealthy|not serving)/.test(node.doing) ? "ill" : "" },
-      element("span", { className: `dot ${balancer}`, title }),
-      element("a", { className: "name", textContent: node.node, href: `#node/${node.node}` }),
-      element("span", { className: "version", textContent: node.version ?? "-" }),
-      element("span", { className: "doing", textContent: node.doing + long }));
+    const member = members.byName.get(node.node);
+    const isLost = !balancer && verdict !== "starting";
+    const isLeader = member?.leads && !isLost && verdict !== "no_quorum";
+    const row = element("tr", { className: isLost ? "unreachable" : /^(unhealthy|not serving)/.test(node.doing) ? "ill" : "" },
+      element("td", {},
+        element("span", { className: `dot ${balancer}`, title }),
+        element("a", { className: "name", textContent: node.node, href: `#node/${node.node}` }),
+        ...(isLeader ? [" ", element("span", { className: "badge", title: "The Raft leader of the daemons" }, "leader")] : [])),
+      element("td", { className: "zone", textContent: (member && zoneOf(member)) ?? "" }),
+      element("td", { className: "version", textContent: node.version ?? "-" }),
+      element("td", { className: "doing", textContent: node.doing + long }));
     if (node.version && node.version !== common) {
       // Mixed versions are expected during a roll, so the mark is then neutral.
       const mark = { className: isRolling ? "badge" : "badge warn", title: `The most common version is ${common}` };
       row.querySelector(".version").append(" ", element("span", mark, "differs"));
     }
     const own = steps.get(node.node);
-    if (own?.length) row.append(track(own, from, until));
-    return row;
+    if (!own?.length) return [row];
+    return [row, element("tr", { className: "steps" }, element("td", { colSpan: 4 }, track(own, from, until)))];
   }));
   const more = sorted.length - shown.length;
   $("all").hidden = more === 0 && !showsAll;
@@ -325,7 +370,7 @@ function showLast({ newest_update: update, not_begun: tried, verdict, progress }
   const tell = (plan, what, why, isSetback) => parts.push(
     element("p", {}, element(isSetback ? "strong" : "span", { textContent: what }), " ",
       element("a", { href: `#${plan}`, textContent: "View steps" })),
-    ...(why ? [line(`Reason: ${why}`)] : []));
+    ...(why ? [element("p", {}, "Reason: ", ...withCode(causeOf(why))), ...logExcerpt(why)] : []));
   const ago = ({ ended_ms_ago: ms }) => (ms < 5000 ? "just now" : `${told(ms)} ago`);
   const isShown = !progress && ["ok", "attention"].includes(verdict);
   if (isShown && tried) {
@@ -341,10 +386,15 @@ function showLast({ newest_update: update, not_begun: tried, verdict, progress }
 }
 
 // What stands before the first colon is what happened, and the rest is why.
-function showHeader({ verdict, headline, progress, beside, cluster, waits, stale_ms: stale }) {
-  document.querySelector("header").className = COLOURS[verdict] ?? "";
+function showHeader({ verdict, headline, progress, beside, cluster, nodes, waits, stale_ms: stale }) {
+  // A plan tolerates an unreachable host for a while before the verdict changes.
+  const lost = ["updating", "restarting", "going_back"].includes(verdict)
+    ? nodes.filter((node) => node.in_balancer == null && !node.marked_down).map((node) => node.node) : [];
+  document.querySelector("header").className = lost.length ? "warn" : COLOURS[verdict] ?? "";
   document.title = `${WORDS[verdict]} · ${cluster}`;
-  const [what, ...why] = verdict === "attention" ? headline.split(": ") : [headline];
+  const [what, ...why] = verdict === "attention" ? causeOf(headline).split(": ") : [headline];
+  if (lost.length) why.push(`${few(lost)} ${lost.length === 1 ? "is" : "are"} unreachable.`);
+  fill($("why-log"), verdict === "attention" ? logExcerpt(waits[0]?.detail ?? "") : []);
   const isAsked = verdict === "ok" && waits.some((wait) => wait.code === "not_approved");
   const meaning = isAsked ? "An update is awaiting approval. See below." : MEANINGS[verdict];
   const words = { cluster, verdict: WORDS[verdict], what, why: why.join(": "), meaning };
@@ -366,7 +416,7 @@ async function showJournal() {
   $("journal").querySelector("tbody").replaceChildren(...page.records.map((record) => {
     const who = record.actor.startsWith("member") ? "the cluster" : person(record.actor);
     const why = record.reason && !record.told?.includes(record.reason) ? ` (${record.reason})` : "";
-    const cells = [new Date(record.at).toLocaleString(), who, (record.told ?? record.fact.fact) + why];
+    const cells = [new Date(record.at).toLocaleString(), who, causeOf(record.told ?? record.fact.fact) + why];
     return element("tr", {}, ...cells.map((text) => element("td", { textContent: text })));
   }));
 }
@@ -420,9 +470,9 @@ async function look() {
   $("link").href = `#${live ?? ""}`;
   showWaits(summary);
   showActs(summary);
-  showNodes(summary.nodes, steps, Boolean(live));
   showLast(summary);
-  await Promise.all([showApprovals(summary), showJournal(), showReleases(), ...views.map((show) => show())]);
+  await loadMembers(summary).finally(() => showNodes(summary, steps, Boolean(live)));
+  await Promise.all([showApprovals(summary), showJournal(), showReleases(), ...views.map((show) => show(summary))]);
   if (!live) listen();
   return live ? SOON : LATER;
 }
@@ -489,10 +539,13 @@ window.addEventListener("hashchange", () => lapIn(0));
 document.addEventListener("visibilitychange", () => lapIn(0));
 lapIn(0);
 
-/** @param {() => Promise<void>} show Refreshes a view. It is called now and on every poll. */
+/** @param {(summary: object) => Promise<void>} show Refreshes a view. It is called now and on every poll. */
 function addView(show) {
   views.push(show);
   lapIn(0);
 }
 
-export { $, Refused, addView, ask, canOperate, capital, complain, element, fill, line, person, read, told, track, tracks };
+export {
+  $, Refused, addView, ask, canOperate, capital, causeOf, complain, element, few, fill, isUnreachable, line, logExcerpt, person,
+  read, told, track, tracks, withCode, zoneOf,
+};

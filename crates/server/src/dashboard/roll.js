@@ -1,10 +1,10 @@
 // The form that previews a roll and starts exactly the previewed release.
 
-import { definitionList } from "./console.js";
-import { $, addView, ask, capital, complain, element, fill, line, told as formatDuration } from "./page.js";
+import { FAILURE_POLICIES, definitionList, strategyEntries } from "./console.js";
+import { $, addView, ask, capital, complain, element, fill, line, told as formatDuration, withCode } from "./page.js";
 
 /**
- * @typedef {{version: string, binary_url?: string, sha256?: string}} PlanRequest
+ * @typedef {{version: string, binary_url?: string, sha256?: string, strategy: object}} PlanRequest
  * @typedef {{node: string, leads: boolean, running: ?string, already_there: boolean, artifact_error: ?string}} PreviewNode
  * @typedef {{waves: PreviewNode[][], version: ?string, binary_url: ?string, binary_path: ?string, sha256: ?string,
  *   archive_sha256: ?string, selected_by: ?string, takes_ms: number, cautions: string[], blocked: {detail: string}[],
@@ -51,8 +51,6 @@ function findBlockers({ refused, waves, blocked }) {
  */
 function notice(title, tone, messages) {
   if (!messages.length) return [];
-  // Messages mark commands and settings with backticks.
-  const withCode = (message) => message.split("`").map((part, index) => (index % 2 ? element("code", {}, part) : part));
   const list = element("ul", {}, ...messages.map((message) => element("li", {}, ...withCode(message))));
   return [element("div", { className: `notice ${tone}` }, element("b", {}, title), list)];
 }
@@ -85,6 +83,7 @@ function showPreview(request, preview) {
       ["Archive SHA-256", preview.archive_sha256 && element("code", {}, preview.archive_sha256)],
       ["Path in archive", preview.binary_path],
       ["Order", order.length ? element("ol", {}, ...order) : null],
+      ...(canStart ? strategyEntries(request.strategy, preview.waves.flat().filter((node) => !node.already_there).length) : []),
       ["Duration", canStart ? `About ${formatDuration(preview.takes_ms)}` : null],
     ]));
   startable = canStart ? { request, preview } : null;
@@ -96,7 +95,8 @@ async function previewRoll() {
   discardPreview();
   const requestGeneration = generation;
   const valueOf = (/** @type {string} */ id) => $(id).value.trim() || undefined;
-  const request = { version: valueOf("roll-version"), binary_url: valueOf("roll-url"), sha256: valueOf("roll-sha256") };
+  const strategy = { canary: Number($("roll-canary").value), on_node_failure: $("roll-failure").value };
+  const request = { version: valueOf("roll-version"), binary_url: valueOf("roll-url"), sha256: valueOf("roll-sha256"), strategy };
   $("preview").append(line("Checking the release and the nodes…", "faint"));
   try {
     const preview = await ask("POST", "/plans/preview", { body: request });
@@ -172,6 +172,7 @@ for (const [id, submit] of [["roll-form", previewRoll], ["roll-start", startRoll
     submit();
   });
 }
+$("roll-failure").append(...Object.entries(FAILURE_POLICIES).map(([value, label]) => element("option", { value }, label)));
 $("roll-form").addEventListener("input", discardPreview);
 $("sign-in").addEventListener("submit", resetForm);
 window.addEventListener("hashchange", resetForm);
