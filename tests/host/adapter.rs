@@ -148,6 +148,7 @@ async fn peer_sees_node_again_after_restart() {
     wait_for_peer_view(&adapter, &other, |view| view.online).await;
     one.stop().await;
     let before = adapter.peer_view(&other).await.unwrap().unwrap();
+    assert!(matches!(adapter.ask_peer(&other).await, Some((_, Some(_)))));
     let _one = fixtures[0].start_healthy(&release.path).await;
     wait_for_peer_view(&adapter, &other, |view| {
         view.online && view.last_seen_ms > before.last_seen_ms
@@ -195,6 +196,8 @@ async fn adapter_logs_in_again_after_restart() {
     let adapter = adapter(&fixture, Some((USER, PASSWORD)));
     // The login succeeds, and `None` means that the peer list does not contain this node.
     assert_eq!(adapter.peer_view(&target_peer).await.unwrap(), None);
+    // A roll must not wait for a peer that can never list this node.
+    assert_eq!(adapter.ask_peer(&target_peer).await, None);
     node.stop().await;
     let _node = fixture.start_healthy(&release.path).await;
     assert_eq!(

@@ -258,6 +258,19 @@ impl Adapter {
         matches!(self, Self::Aegis(_))
     }
 
+    /// Returns the peer's name and when it last saw this node (`None` if it does not list the node
+    /// yet). Returns `None` if the peer is unhealthy, cannot be queried or will never list the node.
+    pub async fn ask_peer(&self, peer: &Peer) -> Option<(String, Option<u64>)> {
+        if !self.health_of(peer).await?.healthy {
+            return None;
+        }
+        let entry = self.peer_view(peer).await.ok()?;
+        if entry.is_none() && matches!(self, Self::Aegis(aegis) if aegis.rejects_heartbeats(peer)) {
+            return None;
+        }
+        Some((peer.name.clone(), entry.map(|entry| entry.last_seen_ms)))
+    }
+
     /// Returns this node's entry in the member list of `peer`, or `None` if it is not listed.
     pub async fn peer_view(&self, peer: &Peer) -> Result<Option<PeerView>, Error> {
         match self {

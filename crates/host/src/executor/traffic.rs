@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Executor;
 use super::failures::{adapter_failure, process_failure, timed_out};
 use super::hooks::HookPhase;
-use crate::adapter::{self, Peer, RejoinEvidence};
+use crate::adapter::{self, RejoinEvidence};
 use crate::files::run_blocking;
 use crate::process::{active_clients, recent_senders};
 
@@ -154,25 +154,12 @@ impl Executor {
             return Ok(EffectOutput::Peers(BTreeMap::new()));
         }
         let peers = self.link.peers();
-        let queries = join_all(peers.iter().map(|peer| self.ask_peer(peer)));
+        let queries = join_all(peers.iter().map(|peer| self.adapter.ask_peer(peer)));
         let responses = timeout(time_limit.as_duration(), queries)
             .await
             .map_err(|_| timed_out("querying the peer databases", time_limit))?;
         Ok(EffectOutput::Peers(
             responses.into_iter().flatten().collect(),
-        ))
-    }
-
-    /// Returns the peer's name and when it last saw this node (`None` if it does not list the
-    /// node). Returns `None` if the peer is unhealthy or cannot be queried.
-    async fn ask_peer(&self, peer: &Peer) -> Option<(String, Option<u64>)> {
-        if !self.adapter.health_of(peer).await?.healthy {
-            return None;
-        }
-        let peer_entry = self.adapter.peer_view(peer).await.ok()?;
-        Some((
-            peer.name.clone(),
-            peer_entry.map(|peer_entry| peer_entry.last_seen_ms),
         ))
     }
 }

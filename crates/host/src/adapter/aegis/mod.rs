@@ -212,6 +212,12 @@ impl Aegis {
         Ok(())
     }
 
+    /// Whether `peer` has accepted a login. An Aegis that has users rejects its peers' heartbeats,
+    /// because they carry no token.
+    pub(super) fn rejects_heartbeats(&self, peer: &Peer) -> bool {
+        self.tokens().contains_key(&peer.address)
+    }
+
     /// Returns this node's entry in the member list of `peer`, or `None` if it is not listed.
     pub async fn peer_view(&self, peer: &Peer) -> Result<Option<PeerView>, Error> {
         let path = "/api/v1/cluster/peers";
