@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aegis_updates_api::client::{Client, Endpoint, Settings};
+use aegis_updates_host::files;
 use serde::Deserialize;
 
 use super::Session;
@@ -115,7 +116,7 @@ pub fn read_secret(path: &Path) -> Result<String, String> {
         std::fs::read_to_string(path)
     };
     let text = text.map_err(|error| format!("failed to read {}: {error}", path.display()))?;
-    Ok(text.trim().to_owned())
+    Ok(files::strip_bom(&text).trim().to_owned())
 }
 
 pub(crate) fn context_path() -> Option<PathBuf> {
@@ -164,6 +165,6 @@ fn context(globals: &Globals) -> Result<Context, Failure> {
 
 fn read_file(path: impl AsRef<Path>) -> Result<String, Failure> {
     let path = path.as_ref();
-    std::fs::read_to_string(path)
+    files::read_text(path)
         .map_err(|error| Failure::usage(format!("failed to read {}: {error}", path.display())))
 }

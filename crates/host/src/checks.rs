@@ -87,7 +87,7 @@ impl Check {
 
     fn client(&self, time_limit: Duration) -> Result<reqwest::Client, String> {
         let read = |key: &str, path: &PathBuf| {
-            std::fs::read_to_string(path)
+            crate::files::read_text(path)
                 .map_err(|error| format!("{key}: {}: {error}", path.display()))
         };
         let trust = match &self.ca_file {

@@ -118,6 +118,22 @@ pub fn entries(directory: &Path) -> Result<Vec<PathBuf>, Error> {
         .map_err(io_context("list", directory))
 }
 
+/// Reads a text file that an operator provides, without the byte order mark that some editors add.
+pub fn read_text(path: &Path) -> io::Result<String> {
+    fs::read_to_string(path).map(|text| strip_bom(&text).to_owned())
+}
+
+/// Removes a leading byte order mark.
+pub fn strip_bom(text: &str) -> &str {
+    text.trim_start_matches('\u{feff}')
+}
+
+/// Like `read_text`, for a PEM file, whose comments need not be UTF-8. Concatenated files can have
+/// a byte order mark before each block.
+pub fn read_pem(path: &Path) -> io::Result<String> {
+    fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).replace('\u{feff}', ""))
+}
+
 /// Reads a file, or returns `None` if it does not exist.
 pub fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, Error> {
     match fs::read(path) {
@@ -213,5 +229,14 @@ mod tests {
     #[tokio::test]
     async fn run_blocking_returns_the_result() {
         assert_eq!(run_blocking(|| 6 * 7).await, 42);
+    }
+
+    #[test]
+    fn byte_order_marks_are_removed() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
+        fs::write(&path, "\u{feff}a\n\u{feff}b").unwrap();
+        assert_eq!(read_text(&path).unwrap(), "a\n\u{feff}b");
+        assert_eq!(read_pem(&path).unwrap(), "a\nb");
     }
 }

@@ -14,6 +14,10 @@ async fn output_is_complete_and_safe() {
             done"#,
         ),
         (
+            "token file with a byte order mark",
+            r#"new_token marked viewer; sed -i '1s/^/\xef\xbb\xbf/' marked.token; as marked plan list"#,
+        ),
+        (
             "nothing to do",
             r#"cp $INSTALLED same; roll 1.0.0 --file same -o json > out.json; python3 -m json.tool out.json"#,
         ),

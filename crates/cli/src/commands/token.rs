@@ -10,7 +10,7 @@ use aegis_updates_core::base::base64::Base64;
 use aegis_updates_core::base::duration::Millis;
 use clap::Subcommand;
 use rustls::pki_types::SubjectPublicKeyInfoDer;
-use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::pem::{self, PemObject as _};
 
 use crate::args::Format;
 use crate::exit::{Exit, Failure};
@@ -126,7 +126,9 @@ pub async fn run(session: &Session, Verbs::Token(verb): Verbs) -> CommandResult 
 }
 
 fn public_key(path: &Path) -> Result<Base64, Failure> {
-    let key = SubjectPublicKeyInfoDer::from_pem_file(path);
+    let key = aegis_updates_host::files::read_pem(path)
+        .map_err(pem::Error::Io)
+        .and_then(|text| SubjectPublicKeyInfoDer::from_pem_slice(text.as_bytes()));
     let key = key.map_err(|error| {
         let path = path.display();
         Failure::usage(format!(

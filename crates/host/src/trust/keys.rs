@@ -12,7 +12,7 @@ use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::Ed25519KeyPair;
 use rcgen::KeyPair;
 use rustls::pki_types::PrivatePkcs8KeyDer;
-use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::pem::{self, PemObject as _};
 use tough::async_trait;
 use tough::key_source::KeySource;
 use tough::sign::{Sign, parse_keypair};
@@ -32,7 +32,9 @@ impl KeySource for KeyFile {
         &self,
     ) -> Result<Box<dyn Sign>, Box<dyn std::error::Error + Send + Sync + 'static>> {
         let path = self.0.display();
-        let key = PrivatePkcs8KeyDer::from_pem_file(&self.0);
+        let key = crate::files::read_pem(&self.0)
+            .map_err(pem::Error::Io)
+            .and_then(|text| PrivatePkcs8KeyDer::from_pem_slice(text.as_bytes()));
         let key =
             key.map_err(|error| format!("failed to read a private key from {path}: {error}"))?;
         let parsed = parse_keypair(key.secret_pkcs8_der());

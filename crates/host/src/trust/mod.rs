@@ -32,7 +32,7 @@ use aegis_updates_core::releases::builders::Builders;
 use aegis_updates_core::releases::repository::Repository;
 pub use error::Error;
 use rustls::pki_types::SubjectPublicKeyInfoDer;
-use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::pem::{self, PemObject as _};
 use tempfile::TempDir;
 
 use self::transport::MetadataSource;
@@ -290,7 +290,7 @@ impl Keyring {
 /// Reads the digests from a file in `sha256sum` format. Lines that do not start with a digest are
 /// ignored.
 fn rebuilt(list: &Path) -> Result<BTreeSet<Digest>, Error> {
-    let text = fs::read_to_string(list);
+    let text = crate::files::read_text(list);
     let text = text.map_err(|error| {
         Error::Unreadable(format!("origins.rebuilt: {}: {error}", list.display()))
     })?;
@@ -302,7 +302,9 @@ fn rebuilt(list: &Path) -> Result<BTreeSet<Digest>, Error> {
 
 fn public_keys(files: &[PathBuf]) -> Result<BTreeSet<Vec<u8>>, String> {
     let key = |path: &PathBuf| {
-        let key = SubjectPublicKeyInfoDer::from_pem_file(path);
+        let key = crate::files::read_pem(path)
+            .map_err(pem::Error::Io)
+            .and_then(|text| SubjectPublicKeyInfoDer::from_pem_slice(text.as_bytes()));
         let key = key.map_err(|error| format!("{}: {error}", path.display()))?;
         Ok(key.to_vec())
     };

@@ -68,9 +68,8 @@ fn read_expiries(config: &Config) -> Expiries {
     let credentials = Credentials::load(&DataDirectory::of(config).tls)
         .ok()
         .flatten();
-    let api = config
-        .tls
-        .as_ref()
-        .and_then(|tls| pki::earliest_expiry(&std::fs::read_to_string(&tls.certificate).ok()?));
+    let api = config.tls.as_ref().and_then(|tls| {
+        pki::earliest_expiry(&aegis_updates_host::files::read_pem(&tls.certificate).ok()?)
+    });
     Expiries::new(credentials.as_ref(), api)
 }

@@ -68,7 +68,7 @@ impl Credentials {
             path: path.to_owned(),
             why,
         };
-        let text = std::fs::read_to_string(path)
+        let text = crate::files::read_text(path)
             .map_err(|error| invalid(format!("cannot be read: {error}")))?;
         let mut lines = text.lines();
         match (lines.next(), lines.next(), lines.next()) {
@@ -487,8 +487,9 @@ mod tests {
     fn credentials_file_needs_two_lines_and_stays_secret() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("user");
-        std::fs::write(&path, "admin\ncorrect horse battery\n").unwrap();
+        std::fs::write(&path, "\u{feff}admin\r\ncorrect horse battery\n").unwrap();
         let credentials = Credentials::from_file(&path).unwrap();
+        assert_eq!(credentials.username, "admin");
         assert_eq!(credentials.password, "correct horse battery");
         assert!(!format!("{credentials:?}").contains("horse"));
         for bad in ["", "admin\n", "a\nb\nc\n", "\npassword\n"] {

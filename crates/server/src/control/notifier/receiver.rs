@@ -94,7 +94,7 @@ impl NotifyConfig {
         };
         let problems = files.into_iter().filter_map(|(key, path)| {
             let path = path.as_deref()?;
-            let why = match std::fs::read_to_string(path) {
+            let why = match aegis_updates_host::files::read_text(path) {
                 Err(error) => error.to_string(),
                 Ok(text) if key.ends_with("url_file") && !is_url(&text) => {
                     "it does not contain an HTTP URL".to_owned()
@@ -177,7 +177,9 @@ pub fn signature(secret: &str, unix_s: u64, body: &str) -> String {
 async fn read_trimmed(file: &Path) -> Result<String, String> {
     let text = tokio::fs::read_to_string(file).await;
     let text = text.map_err(|error| format!("failed to read {}: {error}", file.display()))?;
-    Ok(text.trim().to_owned())
+    Ok(aegis_updates_host::files::strip_bom(&text)
+        .trim()
+        .to_owned())
 }
 
 #[cfg(test)]

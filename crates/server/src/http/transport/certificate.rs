@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};
 use std::time::SystemTime;
 
+use aegis_updates_host::files::read_pem;
 use aegis_updates_raft::pki;
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs;
@@ -71,11 +72,12 @@ impl Certificate {
 impl LoadedPair {
     fn load(certificate: &Path, key: &Path) -> Result<Self, String> {
         let file_error = |path: &Path, error: String| format!("{}: {error}", path.display());
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_file_iter(certificate)
-            .map_err(|error| file_error(certificate, error.to_string()))?
-            .collect();
+        let read =
+            |path: &Path| read_pem(path).map_err(|error| file_error(path, error.to_string()));
+        let pem = read(certificate)?;
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
         let chain = chain.map_err(|error| file_error(certificate, error.to_string()))?;
-        let private_key = PrivateKeyDer::from_pem_file(key);
+        let private_key = PrivateKeyDer::from_pem_slice(read(key)?.as_bytes());
         let private_key = private_key.map_err(|error| file_error(key, error.to_string()))?;
         let certified_key =
             CertifiedKey::from_der(chain.clone(), private_key, &aws_lc_rs::default_provider());
@@ -83,11 +85,10 @@ impl LoadedPair {
             let both = format!("{} and {}", certificate.display(), key.display());
             format!("{both}: {error}")
         })?;
-        let pem = std::fs::read_to_string(certificate);
         Ok(Self {
             chain,
             certified_key: Arc::new(certified_key),
-            expires: pem.ok().and_then(|pem| pki::earliest_expiry(&pem)),
+            expires: pki::earliest_expiry(&pem),
         })
     }
 }
