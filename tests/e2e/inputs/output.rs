@@ -18,6 +18,14 @@ async fn output_is_complete_and_safe() {
             r#"new_token marked viewer; sed -i '1s/^/\xef\xbb\xbf/' marked.token; as marked plan list"#,
         ),
         (
+            "plan diff shows the data options",
+            r#"mint 1.7.0 compared
+            create() { au plan create 1.7.0 --file compared "$@" -o json | python3 -c 'import json, sys; print(json.load(sys.stdin)["plan"]["id"])'; }
+            first=$(create); au plan cancel $first
+            second=$(create --accept-loss vault --skip-rehearsal); au plan cancel $second
+            says 'accept_loss skip_rehearsal' au plan diff $first $second -o name"#,
+        ),
+        (
             "nothing to do",
             r#"cp $INSTALLED same; roll 1.0.0 --file same -o json > out.json; python3 -m json.tool out.json"#,
         ),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_api::derive_request::strategy_json;
-use aegis_updates_api::plan::PlanStatus;
+use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{
     Edit, EditPlan, PlanRef, PlanResponse, PlanWriteResponse, Revisions,
 };
@@ -141,15 +141,60 @@ pub async fn compare(session: &Session, plans: [&str; 2]) -> CommandResult {
 /// Returns what was requested for a plan, as a flat map of fields.
 async fn requested_fields(session: &Session, id: &str) -> Result<BTreeMap<String, Value>, Failure> {
     let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    // No `..`: a new field must be either compared or listed as not requested.
+    let Plan {
+        kind,
+        version,
+        binary_url,
+        sha256,
+        asked_nodes,
+        back_up_data,
+        point_of_no_return,
+        strategy,
+        data_policy,
+        rollback_data_policy,
+        takes_back,
+        // Not requested: identity, progress and outcome.
+        id: _,
+        created_at: _,
+        status: _,
+        node_statuses: _,
+        nodes: _,
+        revision: _,
+        creator: _,
+        approved_by: _,
+        approvals_needed: _,
+        approvals_missing: _,
+        executed_at: _,
+        ended_at: _,
+        paused_from: _,
+        quorum_lost: _,
+        cancelling: _,
+        epoch_fence: _,
+        snapshot: _,
+        rollback_in_ms: _,
+        turned_for: _,
+        returns_in_ms: _,
+        detail: _,
+        cost: _,
+        took_ms: _,
+        versions: _,
+        mixed: _,
+        next: _,
+    } = plan;
     let document = json!({
-        "kind": plan.kind,
-        "version": plan.version,
-        "url": plan.binary_url,
-        "sha256": plan.sha256,
-        "nodes": plan.asked_nodes.map_or(json!("all"), |names| json!(names)),
-        "back_up_data": plan.back_up_data,
-        "irreversible": plan.point_of_no_return.is_some(),
-        "strategy": plan.strategy,
+        "kind": kind,
+        "version": version,
+        "url": binary_url,
+        "sha256": sha256,
+        "nodes": asked_nodes.map_or(json!("all"), |names| json!(names)),
+        "back_up_data": back_up_data,
+        "irreversible": point_of_no_return.is_some(),
+        "strategy": strategy,
+        // A pending plan stores no policy if it has the default one.
+        "data": data_policy.unwrap_or_default(),
+        "rollback_accept_loss": rollback_data_policy.unwrap_or_default().accept_loss,
+        "rollback_of": takes_back,
     });
     let mut fields = BTreeMap::new();
     flatten(String::new(), document, &mut fields);
