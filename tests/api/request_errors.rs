@@ -32,6 +32,8 @@ enum Trigger {
     RateLimit,
     /// Open one more event stream than a member serves.
     WatcherLimit,
+    /// No request can cause it. `http::error` tests its mapping from a storage error.
+    StorageFault,
 }
 
 /// Generates `ALL` and `case` from rows of an error kind, its HTTP status and its trigger.
@@ -83,6 +85,7 @@ kinds! {
     CopiesUnavailable 404 path("/nodes/node-2/copies");
     UnknownCopy 404 request(ApiRequest::delete("/nodes/node-1/copies/c-9"));
     CopyNotDeleted 409 request(ApiRequest::delete("/nodes/node-1/copies/c-2"));
+    JournalUnreadable 500 Trigger::StorageFault;
     RateLimited 429 Trigger::RateLimit;
     TooManyWatchers 429 Trigger::WatcherLimit;
     UnknownParameter 400 path("/plans?colour=red");
@@ -156,6 +159,7 @@ async fn every_error_kind_returns_its_code_and_changes_nothing() {
                 )
                 .await
             }
+            Trigger::StorageFault => continue,
             Trigger::RateLimit => exceed_rate_limit(&rig).await,
             Trigger::WatcherLimit => exceed_watcher_limit(&rig).await,
         };

@@ -17,7 +17,7 @@ use crate::output::{report, term};
 pub const HELP: &str = "\
 Exit codes:
   0   Success, including a rollback or cancellation that you requested
-  1   Internal error, or an unexpected response
+  1   Internal error, an unexpected response, or output that could not be written
   2   Invalid usage or a malformed request
   3   The request was rejected or not confirmed, or a check returned \"no\"
   4   The token is missing or invalid, or lacks the required role
@@ -36,7 +36,7 @@ Exit codes:
 pub enum Exit {
     /// The requested outcome was reached. This includes a requested rollback or cancellation.
     Reached = 0,
-    /// An internal error, or an unexpected response.
+    /// An internal error, an unexpected response, or output that could not be written.
     Internal = 1,
     Usage = 2,
     /// The request was rejected or not confirmed, or a check returned "no".
@@ -66,6 +66,8 @@ pub enum Failure {
     Client(Error),
     /// The arguments are invalid, or a local step such as reading a file failed.
     Usage(String),
+    /// Output could not be written, for example because the disk is full.
+    Write(String),
     /// Nothing was changed: the user declined, there was no terminal to prompt on, or a preliminary
     /// check failed.
     NotConfirmed(String),
@@ -157,6 +159,7 @@ impl Failure {
             Self::Client(Error::Unreachable { why, .. }) if why.contains(INVALID_CERTIFICATE) => {
                 json!({ "error": message, "remedy": remedy, "code": "certificate" })
             }
+            Self::Write(_) => json!({ "error": message, "remedy": remedy, "code": "write_failed" }),
             _ => json!({ "error": message, "remedy": remedy }),
         });
         term::tell(&text);
@@ -170,7 +173,7 @@ impl Failure {
             Self::NotConfirmed(_) => Exit::Refused,
             Self::Client(Error::Unreachable { .. }) => Exit::Unavailable,
             Self::Client(Error::OutcomeUnknown { .. }) => Exit::OutcomeUnknown,
-            Self::Client(Error::NotUnderstood { .. }) => Exit::Internal,
+            Self::Write(_) | Self::Client(Error::NotUnderstood { .. }) => Exit::Internal,
             Self::Client(Error::Refused(refused)) => exit_for_response(refused),
         }
     }
@@ -228,7 +231,7 @@ impl fmt::Display for Failure {
                     write!(f, "\n  help: {remedy}")
                 }
             }
-            Self::Usage(message) => write!(f, "error: {message}"),
+            Self::Usage(message) | Self::Write(message) => write!(f, "error: {message}"),
             Self::NotConfirmed(message) => write!(f, "no changes were made: {message}"),
         }
     }

@@ -191,9 +191,9 @@ impl Member {
         limit: usize,
         backwards: bool,
     ) -> io::Result<Vec<JournalRow>> {
-        let disk = self
-            .disk()
-            .ok_or_else(|| io::Error::other("the member is shut down"))?;
+        let disk = self.disk().ok_or_else(|| {
+            io::Error::new(io::ErrorKind::NotConnected, "the member is shut down")
+        })?;
         disk.journal(from, to, limit, backwards)
     }
 

@@ -26,6 +26,11 @@ async fn output_is_complete_and_safe() {
             says 'accept_loss skip_rehearsal' au plan diff $first $second -o name"#,
         ),
         (
+            "full disk during an export",
+            r#"status=0; au journal export > /dev/full 2> full.err || status=$?
+            test $status = 1; says 'No space left' cat full.err"#,
+        ),
+        (
             "nothing to do",
             r#"cp $INSTALLED same; roll 1.0.0 --file same -o json > out.json; python3 -m json.tool out.json"#,
         ),

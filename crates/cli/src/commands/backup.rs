@@ -70,7 +70,7 @@ async fn backup(session: &Session) -> Result<(), Failure> {
     let header = serde_json::to_string(&Versioned::new(BackupHeader { backup }));
     let header = header.map_err(|error| Failure::usage(error.to_string()))?;
     term::written(&header)
-        .map_err(|error| Failure::usage(format!("failed to write the backup: {error}")))?;
+        .map_err(|error| Failure::Write(format!("failed to write the backup: {error}")))?;
     journal::export(session).await?;
     note!(
         "backed up cluster {cluster} at snapshot epoch {epoch}; to restore it into a new cluster, \

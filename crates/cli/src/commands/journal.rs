@@ -304,7 +304,7 @@ fn to_json_line(record: &Record) -> String {
 fn handle_write_error(error: &io::Error) -> CommandResult {
     match error.kind() {
         ErrorKind::BrokenPipe => Ok(Exit::Reached),
-        _ => Err(Failure::usage(format!(
+        _ => Err(Failure::Write(format!(
             "failed to write the journal records: {error}"
         ))),
     }

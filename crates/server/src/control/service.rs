@@ -36,6 +36,11 @@ use serde::{Deserialize, Serialize};
 
 use super::watcher::Watcher;
 
+/// Why a member could not read its journal. The kind is `NotConnected` if it has shut down.
+#[derive(Debug, thiserror::Error)]
+#[error("this member failed to read its journal: {0}")]
+pub struct JournalError(pub std::io::Error);
+
 /// Everything that the HTTP API needs from the local member, as one trait object. It is implemented
 /// automatically for any type that implements the individual traits.
 pub trait Service:
@@ -85,7 +90,7 @@ pub trait StateService {
         order: Order,
         after: Option<JournalCursor>,
         limit: usize,
-    ) -> BoxFuture<'_, Result<Vec<Arc<Record>>, Unavailable>>;
+    ) -> BoxFuture<'_, Result<Vec<Arc<Record>>, JournalError>>;
 
     /// Returns a watcher that wakes when this member applies log entries.
     fn watch_applied(&self) -> Watcher;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::error_kind::Kind;
 use super::{call, rejection_status};
-use crate::control::service::{Unavailable, WriteError};
+use crate::control::service::{JournalError, Unavailable, WriteError};
 
 /// Fields of `details` that are also sent under a deprecated name, as `(name, deprecated name)`.
 const DETAIL_ALIASES: [(&str, &str); 1] = [("blocked", "red")];
@@ -167,5 +167,30 @@ impl From<WriteError> for Problem {
             )
             .retry_after(1),
         }
+    }
+}
+
+impl From<JournalError> for Problem {
+    fn from(error: JournalError) -> Self {
+        if error.0.kind() == std::io::ErrorKind::NotConnected {
+            return Unavailable::ShuttingDown.into();
+        }
+        Kind::JournalUnreadable.problem(error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+
+    #[test]
+    fn journal_read_is_retried_only_after_a_shutdown() {
+        let damaged = Problem::from(JournalError(io::Error::other("bad checksum")));
+        assert_eq!(damaged.status, StatusCode::INTERNAL_SERVER_ERROR);
+        assert!(damaged.body.error.contains("bad checksum"));
+        let stopped = Problem::from(JournalError(io::ErrorKind::NotConnected.into()));
+        assert_eq!(stopped.body.code, "shutting_down");
     }
 }

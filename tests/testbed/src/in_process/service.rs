@@ -226,7 +226,8 @@ impl StateService for InMemoryService {
         order: Order,
         after: Option<JournalCursor>,
         limit: usize,
-    ) -> BoxFuture<'_, Result<Vec<Arc<Record>>, Unavailable>> {
+    ) -> BoxFuture<'_, Result<Vec<Arc<Record>>, aegis_updates_server::control::service::JournalError>>
+    {
         let mut records: Vec<_> = self
             .locked()
             .journal

@@ -16,7 +16,7 @@ use axum::body::Body;
 use axum::http::{HeaderValue, Response, header};
 use futures_util::stream::{self, Stream, TryStreamExt as _};
 
-use crate::control::service::Unavailable;
+use crate::control::service::JournalError;
 use crate::http::call::Call;
 use crate::http::error::Problem;
 use crate::http::middleware::{auth, freshness};
@@ -59,7 +59,7 @@ pub fn pages(
     call: &Call,
     first: u64,
     last: u64,
-) -> impl Stream<Item = Result<Vec<Arc<Record>>, Unavailable>> + use<> {
+) -> impl Stream<Item = Result<Vec<Arc<Record>>, JournalError>> + use<> {
     let api = Arc::clone(&call.api);
     // A cursor is a log index and an ordinal. `u32::MAX` is past every record of the preceding
     // entry.
@@ -79,7 +79,7 @@ pub fn pages(
 /// is aborted, so that a partial export cannot be mistaken for a complete one.
 async fn export(call: Call) -> Result<Lines, Problem> {
     let last = call.read().await?.state.head.journal.last_index;
-    let records = pages(&call, 0, last).map_err(|unavailable| unavailable.to_string());
+    let records = pages(&call, 0, last).map_err(|error| error.to_string());
     let call = Arc::new(call);
     let records = records.and_then(move |page| {
         let call = Arc::clone(&call);

@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use crate::control::member_service::MemberService;
 use crate::control::replica::millis;
 use crate::control::service::{
-    FencedState, JournalCursor, StateService, Unavailable, WriteError, WriteRequest,
+    FencedState, JournalCursor, JournalError, StateService, Unavailable, WriteError, WriteRequest,
 };
 use crate::control::watcher::Watcher;
 
@@ -53,7 +53,7 @@ impl StateService for MemberService {
         order: Order,
         after: Option<JournalCursor>,
         limit: usize,
-    ) -> BoxFuture<'_, Result<Vec<Arc<Record>>, Unavailable>> {
+    ) -> BoxFuture<'_, Result<Vec<Arc<Record>>, JournalError>> {
         let replica = self.replica.clone();
         Box::pin(async move {
             // A forward read from a cursor can often be served from memory. Any other read goes to
@@ -67,7 +67,7 @@ impl StateService for MemberService {
             let result = result.map(|records| records.into_iter().map(Arc::new).collect());
             result.map_err(|error| {
                 tracing::error!(%error, "failed to read the journal");
-                Unavailable::ShuttingDown
+                JournalError(error)
             })
         })
     }
