@@ -10,8 +10,9 @@ use crate::setup::{self, BuildEnv};
 use crate::shell::{Failure, capture_stdout, error_at, log, run};
 
 const UNIT: &str = "deploy/systemd/aegis-updates.service";
-const EXAMPLES: [&str; 6] = [
+const EXAMPLES: [&str; 7] = [
     "deploy/haproxy/haproxy.cfg",
+    "deploy/logrotate/aegis-updates.logrotate",
     "deploy/nginx/aegis.conf",
     "deploy/pm2/ecosystem.config.js",
     "deploy/prometheus/prometheus.yml",

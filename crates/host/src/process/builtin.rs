@@ -137,10 +137,22 @@ impl ProcessManager for BuiltinManager {
 
     fn log_tail(&self, lines: usize) -> BoxFuture<'_, Result<Vec<String>, Error>> {
         let path = self.settings.log.clone();
-        Box::pin(files::run_blocking(move || {
-            supervisor::log::tail(&path, lines)
-                .map_err(|error| Error::Io(io_context("read", &path)(error)))
-        }))
+        Box::pin(async move {
+            let process = self.find_process().await.ok().flatten();
+            files::run_blocking(move || {
+                let current = match process {
+                    Some(process) => supervisor::log::current_path(&path, process.pid),
+                    None => Ok(path.clone()),
+                };
+                current
+                    .and_then(|current| supervisor::log::tail(&current, lines))
+                    .map_err(|error| Error::Manager {
+                        manager: "built-in supervisor".to_owned(),
+                        why: format!("failed to read {}: {error}", path.display()),
+                    })
+            })
+            .await
+        })
     }
 
     fn describe_failure(&self) -> BoxFuture<'_, Option<String>> {

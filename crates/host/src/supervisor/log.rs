@@ -83,6 +83,29 @@ pub fn tail(path: &Path, max_lines: usize) -> io::Result<Vec<String>> {
     Ok(last.map(|line| (*line).to_owned()).collect())
 }
 
+/// Returns the file to which process `pid` writes the log at `path`. That is another file if
+/// logrotate has renamed the log, because the database cannot reopen its standard output. Blocking.
+///
+/// The database controls its descriptors, so only a rotated name beside `path` is accepted.
+pub fn current_path(path: &Path, pid: u32) -> io::Result<PathBuf> {
+    let rotated = || {
+        let open = fs::read_link(format!("/proc/{pid}/fd/1")).ok()?;
+        let is_beside = open.parent()? == path.parent()?.canonicalize().ok()?;
+        let is_log = open
+            .file_name()?
+            .to_str()?
+            .starts_with(path.file_name()?.to_str()?);
+        (is_beside && is_log).then_some(open)
+    };
+    match rotated() {
+        Some(open) if open.to_string_lossy().ends_with(" (deleted)") => Err(io::Error::other(
+            "the database writes to a log file that was deleted; use `copytruncate` in its \
+             logrotate rule, and restart the database to reopen the log",
+        )),
+        open => Ok(open.unwrap_or_else(|| path.to_owned())),
+    }
+}
+
 fn numbered(path: &Path, number: u32) -> PathBuf {
     crate::files::sibling_path(path, "", &format!(".{number}"))
 }
@@ -129,5 +152,26 @@ mod tests {
             assert_eq!(read(&numbered(&path, number)), format!("round {round}\n"));
         }
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 5);
+    }
+
+    #[tokio::test]
+    async fn renamed_log_is_followed_and_deleted_log_is_reported() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().canonicalize().unwrap().join("log");
+        let child = tokio::process::Command::new("sleep")
+            .arg("60")
+            .stdout(open(&path).unwrap())
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
+        let current = || current_path(&path, child.id().unwrap());
+        let (unrelated, rotated) = (path.with_file_name("other"), numbered(&path, 1));
+        fs::rename(&path, &unrelated).unwrap();
+        fs::write(&path, "").unwrap();
+        assert_eq!(current().unwrap(), path);
+        fs::rename(&unrelated, &rotated).unwrap();
+        assert_eq!(current().unwrap(), rotated);
+        fs::remove_file(&rotated).unwrap();
+        assert!(current().unwrap_err().to_string().contains("copytruncate"));
     }
 }
