@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use super::systemd::{started_process, unit_of};
 use super::{pm2, proc};
+use crate::install::Install;
 
 /// Process managers without a dedicated backend, by the program name in their command line.
 const OTHER_MANAGERS: [&str; 8] = [
@@ -75,6 +76,26 @@ pub fn detect_manager(pid: u32) -> DetectedManager {
         Some(unit) if !unit.starts_with("user@") => DetectedManager::InsideUnit { unit },
         _ => DetectedManager::Unmanaged,
     }
+}
+
+/// Returns the process that runs the installed binary and listens on `port`. Blocking.
+pub fn serving_process(install: &Install, port: u16) -> Option<u32> {
+    let pid = proc::listening(port).ok()?.pid?;
+    proc::is_executing(pid, &install.executable_paths()).then_some(pid)
+}
+
+/// Explains that the database runs as `pid` under `actual`, and not under the configured manager.
+pub fn describe_move(pid: u32, actual: &DetectedManager) -> String {
+    let advice = match actual {
+        DetectedManager::Systemd { unit } => {
+            format!("under {unit}. Set database.manager = \"systemd\" and database.unit = \"{unit}\", then restart the daemon")
+        }
+        DetectedManager::Pm2 { name, home } => {
+            format!("under PM2. Set database.manager = \"pm2\", database.unit = \"{name}\" and database.pm2_home = \"{}\", then restart the daemon", home.display())
+        }
+        _ => "outside the configured service. Stop that process before you start the service, or correct database.manager".to_owned(),
+    };
+    format!("the database runs as process {pid} {advice}")
 }
 
 /// Reads the PM2 process name and `PM2_HOME` from the environment of `pid`.

@@ -22,6 +22,7 @@ use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::dependents::Dependents;
+use super::detect::{describe_move, detect_manager, serving_process};
 use super::launch_inputs::LaunchInputs;
 use super::{
     Error, FAILURE_LOG_LINES, ProcessIdentity, ProcessManager, StopMethod, format_failure, proc,
@@ -152,6 +153,7 @@ pub struct ExternalManager {
     baseline_path: PathBuf,
     dependents: Dependents,
     stop_method: StopMethod,
+    port: Option<u16>,
     cache: Mutex<Cache>,
 }
 
@@ -175,6 +177,7 @@ impl ExternalManager {
             baseline_path: data_dir.join("launch-inputs.json"),
             dependents: Dependents::new(data_dir),
             stop_method: StopMethod::default(),
+            port: None,
             cache: Mutex::default(),
         }
     }
@@ -186,12 +189,52 @@ impl ExternalManager {
         }
     }
 
+    /// Sets the database's port, to detect a database that runs outside the configured service.
+    pub fn with_port(self, port: u16) -> Self {
+        Self {
+            port: Some(port),
+            ..self
+        }
+    }
+
+    /// Queries the manager. Fails if the service is down while the database runs elsewhere, because
+    /// starting the service would put a second process on the same data.
+    async fn query_status(&self) -> Result<ServiceStatus, Error> {
+        let is_down =
+            |status: &ServiceStatus| status.pid.is_none() && status.state != ServiceState::Up;
+        let status = self.backend.query_status(&self.install).await?;
+        let Some(port) = self.port.filter(|_| is_down(&status)) else {
+            return Ok(status);
+        };
+        let install = self.install.clone();
+        let serving = files::run_blocking(move || {
+            let pid = serving_process(&install, port)?;
+            Some((
+                ProcessIdentity::from_pid(pid)?,
+                describe_move(pid, &detect_manager(pid)),
+            ))
+        });
+        let Some((process, why)) = serving.await else {
+            return Ok(status);
+        };
+        // The service itself may have started that process since the first query.
+        let status = self.backend.query_status(&self.install).await?;
+        if !is_down(&status) || !process.is_running() {
+            return Ok(status);
+        }
+        self.cache().status = None;
+        Err(Error::Manager {
+            manager: self.backend.name(),
+            why,
+        })
+    }
+
     fn cache(&self) -> MutexGuard<'_, Cache> {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn refresh_status(&self) -> Result<ServiceStatus, Error> {
-        let mut status = self.backend.query_status(&self.install).await?;
+        let mut status = self.query_status().await?;
         if let Some(process) = status.pid.and_then(ProcessIdentity::from_pid) {
             let (inputs, path) = (status.launch_inputs.clone(), self.baseline_path.clone());
             let changed =
@@ -532,5 +575,27 @@ mod tests {
         assert_eq!(stop_with(signal, &hook).await.unwrap(), Some(9));
         let error = stop_with(signal, &["false"]).await.unwrap_err();
         assert!(error.to_string().contains("hook stop failed"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn service_is_not_started_beside_a_database_that_moved() {
+        // This process stands in for the database.
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let backend = CommandBackend {
+            start: vec!["false".to_owned()],
+            status: ["sh", "-c", "exit 3"].map(str::to_owned).into(),
+            port: 1,
+        };
+        let manager =
+            ExternalManager::new(backend, std::env::current_exe().unwrap(), directory.path())
+                .with_port(listener.local_addr().unwrap().port());
+        let error = manager.wait_for_start().await.unwrap_err().to_string();
+        assert!(
+            error.contains(&format!("runs as process {}", std::process::id())),
+            "{error}"
+        );
+        assert!(!manager.manager_status().await.stopped_by_operator);
+        assert_eq!(manager.describe_failure().await, None);
     }
 }

@@ -135,7 +135,7 @@ pub fn process_manager(
         node: config.node.name.to_string(),
     };
     let external = |manager: ExternalManager| -> Arc<dyn ProcessManager> {
-        Arc::new(manager.with_stop_method(stop_method))
+        Arc::new(manager.with_stop_method(stop_method).with_port(port))
     };
     Ok(match selection.manager {
         Manager::Own => {
