@@ -46,15 +46,19 @@ pub async fn run(
 
 /// Returns why the program of `argv` cannot be started, if it has one. Blocking.
 pub fn program_error(argv: &[String]) -> Option<String> {
+    program_error_in(argv, &std::env::var_os("PATH").unwrap_or_default())
+}
+
+/// Like `program_error`, for a command that has its own `PATH`.
+pub fn program_error_in(argv: &[String], search_path: &std::ffi::OsStr) -> Option<String> {
     let program = argv.first()?;
     let is_executable = |path: &std::path::Path| {
         path.is_file() && rustix::fs::access(path, rustix::fs::Access::EXEC_OK).is_ok()
     };
-    let search_path = std::env::var_os("PATH").unwrap_or_default();
     let is_found = if program.contains('/') {
         is_executable(program.as_ref())
     } else {
-        std::env::split_paths(&search_path).any(|directory| is_executable(&directory.join(program)))
+        std::env::split_paths(search_path).any(|directory| is_executable(&directory.join(program)))
     };
     let hint = if program.contains(' ') {
         "; give each argument as a separate string"

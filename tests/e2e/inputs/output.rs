@@ -31,6 +31,11 @@ async fn output_is_complete_and_safe() {
             test $status = 1; says 'No space left' cat full.err"#,
         ),
         (
+            "misspelled hook",
+            r#"{ cat $CONFIG; printf '\n[hooks.named.typo]\nbefore = ["no-such-hook"]\n'; } > hook.toml
+            says 'hooks.named.typo.before: .no-such-hook' au doctor --config hook.toml"#,
+        ),
+        (
             "nothing to do",
             r#"cp $INSTALLED same; roll 1.0.0 --file same -o json > out.json; python3 -m json.tool out.json"#,
         ),

@@ -28,7 +28,7 @@ use aegis_updates_host::install::Install;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::proc;
 use aegis_updates_host::process::systemd::unit_of;
-use aegis_updates_host::{adapter, files, marker};
+use aegis_updates_host::{adapter, files, marker, subprocess};
 use futures_util::future::{BoxFuture, join_all};
 use rustix::fs::StatVfsMountFlags;
 
@@ -84,6 +84,9 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
     }
     // The host, and the database's health, replication and login.
     run_host_checks(config, path, &mut report);
+    if let Some(problem) = check_programs(config) {
+        report("commands", Some(problem));
+    }
     let can_test_login = match host::adapter(config).as_deref() {
         Ok(adapter::Adapter::Http(http)) => {
             report("database", check_probes(http, None).await);
@@ -176,6 +179,31 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
         });
     }
     findings
+}
+
+/// Checks that the programs of hooks and commands exist. They change the database, so none is run.
+fn check_programs(config: &Config) -> Option<String> {
+    let mut problems = match host::adapter(config).as_deref() {
+        Ok(adapter::Adapter::Http(http)) => http.missing_programs(),
+        _ => Vec::new(),
+    };
+    let mut look_up = |key: &str, argv: &[String]| {
+        problems.extend(subprocess::program_error(argv).map(|why| format!("{key}: {why}")));
+    };
+    let hooks = &config.hooks;
+    look_up("hooks.after_drain", &hooks.after_drain);
+    look_up("hooks.stop", &hooks.stop);
+    look_up("hooks.after_start", &hooks.after_start);
+    look_up("hooks.after_undrain", &hooks.after_undrain);
+    look_up("hooks.restore", &hooks.restore);
+    for (name, hook) in &hooks.named {
+        look_up(&format!("hooks.named.{name}.before"), &hook.before);
+        look_up(&format!("hooks.named.{name}.after"), &hook.after);
+    }
+    if let Some(commands) = &config.database.commands {
+        look_up("database.commands.start", &commands.start);
+    }
+    (!problems.is_empty()).then(|| problems.join("; "))
 }
 
 /// Runs every read-only probe on this host's database, or on the one at `remote`.

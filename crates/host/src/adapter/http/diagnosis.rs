@@ -1,7 +1,8 @@
-//! Runs every read-only probe once, for `doctor`.
+//! Runs every read-only probe once and looks up the programs of all commands, for `doctor`.
 
 use super::responses::Responses;
 use super::{Endpoint, Http};
+use crate::subprocess::{program_error, program_error_in};
 
 impl Http {
     /// Whether the daemon probes other members. If not, their endpoints need not be reachable.
@@ -47,6 +48,26 @@ impl Http {
         problems
     }
 
+    /// Lists the commands whose program does not exist, without running any. Blocking.
+    pub fn missing_programs(&self) -> Vec<String> {
+        let mut variables = self.connection.commands.environment.iter();
+        let search_path = variables.rfind(|(name, _)| name == "PATH");
+        // Walk the serialized table, which has every endpoint under its key.
+        let table = serde_json::to_value(&self.settings).unwrap_or_default();
+        let entries = table.as_object().into_iter().flatten();
+        entries
+            .filter_map(|(key, value)| {
+                let argv: Vec<String> =
+                    serde_json::from_value(value.get("command")?.clone()).ok()?;
+                let why = match search_path {
+                    Some((_, path)) => program_error_in(&argv, path.as_ref()),
+                    None => program_error(&argv),
+                }?;
+                Some(format!("database.http.{key}: {why}"))
+            })
+            .collect()
+    }
+
     fn check_probe(
         &self,
         key: &str,
@@ -65,5 +86,34 @@ impl Http {
                 .map_or(Ok(()), Err),
             _ => responses.checked(endpoint).map(drop),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Connection;
+    use super::*;
+
+    #[test]
+    fn missing_programs_are_found_without_running_commands() {
+        let directory = tempfile::tempdir().unwrap();
+        let marker = directory.path().join("ran");
+        let settings = serde_json::json!({
+            "health": { "command": ["/bin/true"] },
+            "flush": { "command": ["touch", marker] },
+            "backup": { "command": ["no-such-client"] },
+        });
+        let mut http = Http::new(
+            serde_json::from_value(settings).unwrap(),
+            Connection::default(),
+        )
+        .unwrap();
+        assert_eq!(
+            http.missing_programs(),
+            ["database.http.backup: `no-such-client` is not an executable file"]
+        );
+        assert!(!marker.exists());
+        http.connection.commands.environment = vec![("PATH".to_owned(), "/no/such".to_owned())];
+        assert_eq!(http.missing_programs().len(), 2);
     }
 }
