@@ -29,6 +29,8 @@ const RATE_MIN_PER_S: f64 = 100.0;
 /// Minimums for scenarios that finish within seconds.
 const REQUESTS_MIN_SHORT: usize = 200;
 const WRITES_MIN_SHORT: usize = 50;
+/// A version that the binary does not report.
+const MISNAMED_VERSION: &str = "0.9.3";
 
 /// Runs all scenarios in order on one cluster.
 pub async fn run_all(cluster: &mut Cluster, new: &Release) -> Result<Vec<ScenarioResult>, Error> {
@@ -40,7 +42,7 @@ pub async fn run_all(cluster: &mut Cluster, new: &Release) -> Result<Vec<Scenari
     let foreign = files::for_other_architecture(new, "0.9.2", &path(cluster, "foreign"))?;
     let title = "a binary for another architecture fails at staging";
     results.push(fail_at_staging(cluster, "c", title, &foreign).await?);
-    let misnamed = files::padded(new, "0.9.3", &path(cluster, "misnamed"))?;
+    let misnamed = files::padded(new, MISNAMED_VERSION, &path(cluster, "misnamed"))?;
     results.push(roll_wrong_version(cluster, &misnamed).await?);
     // Padding changes the digest, so the plan has to install this copy of the running version.
     let repackaged = files::padded(new, &new.version, &path(cluster, "again"))?;
@@ -167,6 +169,8 @@ async fn run_scenario(
 ) -> Result<ScenarioResult, Error> {
     let (served, url) = cluster.publish_existing(release).await?;
     let mut plan = plan_body(cluster, &served, &url, OnNodeFailure::default());
+    // The rehearsal would refuse the release before there is anything to roll back.
+    plan["skip_rehearsal"] = json!(release.version == MISNAMED_VERSION);
     for (deadline, value) in deadlines {
         plan["strategy"]["deadlines"][deadline] = json!(value);
     }

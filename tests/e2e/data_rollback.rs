@@ -78,7 +78,8 @@ async fn rollback_restores_data_directory_copy() {
     // The binary reports a different version than the plan expects, so it never serves clients and
     // is rolled back automatically.
     let (url, release) = publish_format_change(&cluster, "1.1.0").await;
-    let failed_roll = roll(&cluster, "1.0.5", &url, &release.sha256, BACK_UP_DATA).await;
+    let unrehearsed = ["--back-up-data", "--skip-rehearsal"];
+    let failed_roll = roll(&cluster, "1.0.5", &url, &release.sha256, &unrehearsed).await;
     // Exit code 11: the update was rolled back.
     assert_eq!(failed_roll.status.code(), Some(11), "{failed_roll:?}");
     stage::wait_all_healthy(&cluster, &observer).await;

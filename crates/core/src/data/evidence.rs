@@ -11,6 +11,7 @@ use super::facts::{Facts, Files, Live, Stop, Trial, TrialOutcome};
 use super::reading::{Amount, Loss, Reading, merge};
 use super::reasons::{Finding, Hold};
 use super::unknown::Unknown;
+use crate::plans::version;
 
 pub(super) struct Evidence<'a> {
     /// What the target reads, or how it failed.
@@ -30,9 +31,14 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
     };
     let mut torn = trial.torn.clone();
     if let Ok(reading) = evidence.target {
+        evidence
+            .findings
+            .extend(check_version(facts.task.version.as_deref(), reading)?);
         evidence.unreadable = unreadable(facts, reading, &mut torn)?;
         if forecasts(facts) {
-            evidence.findings = forecast(facts, reading, trial.step(step + 1));
+            evidence
+                .findings
+                .extend(forecast(facts, reading, trial.step(step + 1)));
         }
         if compares_values(facts) {
             evidence.findings.extend(uncompared(pair(facts)?));
@@ -51,6 +57,19 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
     let torn = torn.into_iter().map(|model| Finding::Torn { model });
     evidence.findings.extend(torn);
     Ok(evidence)
+}
+
+/// Compares versions as the check after the restart does. An unknown version is left to that check.
+fn check_version(expected: Option<&str>, target: &Reading) -> Result<Option<Finding>, Stop> {
+    let reported = target.run.as_ref().and_then(|run| run.version.clone());
+    let Some((reported, expected)) = reported.zip(expected) else {
+        return Ok(None);
+    };
+    if version::is_same(&reported, expected) {
+        return Ok(Some(Finding::ReportsVersion(reported)));
+    }
+    let expected = expected.to_owned();
+    Err(Hold::WrongVersion { reported, expected }.into())
 }
 
 /// In the rehearsal of an update, the old binary runs after the new one, to forecast a rollback.
@@ -204,7 +223,7 @@ fn check_visible(
     Ok(())
 }
 
-/// Returns warnings if the old binary cannot read all that the new one has written.
+/// Returns what a rollback would convert or lose, and how long its restart took.
 fn forecast(facts: &Facts, new: &Reading, old: Result<&Reading, &str>) -> Vec<Finding> {
     let Ok(old) = old else {
         return vec![Finding::RollbackWouldLose(Vec::new())];
@@ -217,7 +236,10 @@ fn forecast(facts: &Facts, new: &Reading, old: Result<&Reading, &str>) -> Vec<Fi
         .into_iter()
         .map(|Loss { model, .. }| Finding::RollbackConverts { model });
     let lost = (!lost.is_empty()).then_some(Finding::RollbackWouldLose(lost));
-    converted.chain(lost).collect()
+    let restart = old.run.as_ref().map(|run| Finding::RollbackRestart {
+        took_ms: run.restart_ms,
+    });
+    converted.chain(lost).chain(restart).collect()
 }
 
 /// Returns the stored models for which the rehearsal of a rollback says nothing about the files as
@@ -318,4 +340,35 @@ pub(super) fn cost_of_restore<'a>(
         restored,
         losses: losses.chain(still_unread).collect(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::reading::TrialRun;
+
+    #[test]
+    fn only_a_known_and_different_version_is_refused() {
+        for (expected, reported, is_refused) in [
+            (Some("1.2.0"), Some("1.2.1"), true),
+            (Some("1.2.0"), Some("1.2.0-rc.1"), true),
+            (Some("1.2.0+fips"), Some("v1.2"), false),
+            (Some("1.2.0"), None, false),
+            (None, Some("1.2.1"), false),
+        ] {
+            let run = TrialRun {
+                version: reported.map(str::to_owned),
+                restart_ms: 0,
+            };
+            let reading = Reading {
+                run: Some(Box::new(run)),
+                ..Reading::default()
+            };
+            assert_eq!(
+                check_version(expected, &reading).is_err(),
+                is_refused,
+                "{reported:?}"
+            );
+        }
+    }
 }

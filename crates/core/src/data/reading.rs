@@ -31,6 +31,18 @@ pub struct Reading {
     pub unsaved: BTreeSet<String>,
     /// The items whose counts changed while they were sampled, each after its model.
     pub changing: BTreeSet<(String, String)>,
+    /// How the binary ran, if this reading comes from a trial.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub run: Option<Box<TrialRun>>,
+}
+
+/// What a trial observed of one binary, apart from its data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrialRun {
+    /// The version that the binary itself reported, if that is known.
+    pub version: Option<String>,
+    /// The time from the request to stop the previous binary, if any, until this one was healthy.
+    pub restart_ms: u64,
 }
 
 /// The record counts of one model.

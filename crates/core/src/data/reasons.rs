@@ -11,9 +11,12 @@ use super::copy::CopyId;
 use super::reading::Loss;
 use super::status::LostData;
 use super::unknown::Unknown;
+use crate::base::duration::format_duration;
 use crate::base::text::format_names;
 use crate::host_machine::{Failure, FailureKind};
 
+/// Measured times are rounded up to this, so that similar nodes report the same finding.
+const TIMING_STEP_MS: u64 = 5_000;
 const SKIP_ADVICE: &str = "To proceed without a rehearsal, add --skip-rehearsal";
 
 /// Why a binary may not start, or a node may not serve.
@@ -35,6 +38,11 @@ pub enum Hold {
     /// The binary failed in a trial. `detail` is worded to follow "the database".
     DoesNotStart {
         detail: String,
+    },
+    /// In a trial, the binary reported another version than the plan's.
+    WrongVersion {
+        reported: String,
+        expected: String,
     },
     NotRehearsed(Unknown),
     /// The conversion of a model was interrupted.
@@ -102,6 +110,13 @@ pub enum Finding {
     Converted {
         models: BTreeSet<String>,
     },
+    /// The version that the new binary reported in the rehearsal.
+    ReportsVersion(String),
+    /// How long the rehearsal took to stop the new binary and start the old one.
+    RollbackRestart {
+        took_ms: u64,
+    },
+    WillCarry(Export),
     Carried(Export),
     NotImported(Unknown),
     /// The database refused the export of the shield's settings after the drain.
@@ -169,6 +184,18 @@ fn join<T: ToString>(parts: impl IntoIterator<Item = T>, separator: &str) -> Str
     parts.join(separator)
 }
 
+fn describe_export(
+    Export {
+        secrets,
+        has_settings,
+    }: Export,
+) -> String {
+    let noun = if secrets == 1 { "secret" } else { "secrets" };
+    let secrets = (secrets > 0).then(|| format!("{secrets} {noun}"));
+    let settings = has_settings.then(|| "the shield's settings".to_owned());
+    join(secrets.into_iter().chain(settings), " and ")
+}
+
 impl fmt::Display for Consent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let command = if self.is_automatic {
@@ -209,6 +236,10 @@ impl fmt::Display for Hold {
             Self::DoesNotStart { detail } => write!(
                 f,
                 "in the rehearsal, which has no network access to peers, the database {detail}"
+            ),
+            Self::WrongVersion { reported, expected } => write!(
+                f,
+                "the binary reports version {reported}, but the plan expects {expected}. Correct the version or the file"
             ),
             // Without space for a rehearsal, there is none for the copy either.
             Self::NotRehearsed(why) if why.is_disk_full() => {
@@ -288,15 +319,19 @@ impl fmt::Display for Finding {
                 "converted {} for the previous binary",
                 join(models, ", ")
             ),
-            Self::Carried(Export {
-                secrets,
-                has_settings,
-            }) => {
-                let noun = if *secrets == 1 { "secret" } else { "secrets" };
-                let secrets = (*secrets > 0).then(|| format!("{secrets} {noun}"));
-                let settings = has_settings.then(|| "the shield's settings".to_owned());
-                let parts = join(secrets.into_iter().chain(settings), " and ");
-                write!(f, "carried {parts} across the restart")
+            Self::ReportsVersion(version) => write!(f, "the new binary reports version {version}"),
+            Self::RollbackRestart { took_ms } => write!(
+                f,
+                "restarting on the old binary took under {} in the rehearsal; a rollback also needs time to drain, and to check, copy or convert data",
+                format_duration((took_ms / TIMING_STEP_MS + 1).saturating_mul(TIMING_STEP_MS))
+            ),
+            Self::WillCarry(export) => write!(
+                f,
+                "will carry {} across the restart",
+                describe_export(*export)
+            ),
+            Self::Carried(export) => {
+                write!(f, "carried {} across the restart", describe_export(*export))
             }
             Self::NotImported(why) => write!(
                 f,

@@ -58,6 +58,9 @@ pub enum DataEffect {
 pub struct DataTask {
     pub generation: Generation,
     pub target: Digest,
+    /// The version that the target must report. Set only for the rehearsal of an update.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
     pub is_rollback: bool,
     /// The plan cannot be rolled back, so it makes no copy.
     #[serde(rename = "needs_no_copy")]
@@ -108,6 +111,7 @@ impl DataTask {
         Self {
             generation: Generation::default(),
             target,
+            version: None,
             is_rollback: true,
             is_irreversible: false,
             rollback_target: None,
@@ -328,6 +332,8 @@ fn data_task(context: &StepContext, work: &Work) -> Option<DataTask> {
     Some(DataTask {
         generation: intent.generation,
         target: target.digest,
+        version: matches!(intent.goal, Goal::Stage { url: Some(_), .. })
+            .then(|| target.version.clone()),
         is_rollback,
         is_irreversible,
         rollback_target,

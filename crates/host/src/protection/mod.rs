@@ -164,7 +164,9 @@ impl Protector {
         let result = procedure::rehearse(session, task).await;
         match &result {
             Ok(_) if session.state.records.rehearsed.is_some() => record("passed"),
-            Err(Hold::WouldLose { .. } | Hold::DoesNotStart { .. }) => record("failed"),
+            Err(Hold::WouldLose { .. } | Hold::DoesNotStart { .. } | Hold::WrongVersion { .. }) => {
+                record("failed")
+            }
             _ => {}
         }
         result

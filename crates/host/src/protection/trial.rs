@@ -12,12 +12,12 @@ use std::time::{Duration, SystemTime};
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::data::OTHER_FILES;
 use aegis_updates_core::data::facts::{Conversion, Files, TrialOutcome};
-use aegis_updates_core::data::reading::Reading;
+use aegis_updates_core::data::reading::{Reading, TrialRun};
 use aegis_updates_core::data::unknown::Unknown;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::file_jobs::{Location, check_room, model_of};
 use super::helper::{describe_failure, run_tool, tool_command};
@@ -218,6 +218,7 @@ async fn run_steps(
     let data = data.map_err(io_failure)?;
     let (mut results, mut known_items) = (Steps::new(), trial.known_items.clone());
     let began_unix_ms = unix_ms();
+    let mut restart_began = Instant::now();
     for (index, step) in trial.steps.iter().enumerate() {
         let directory = Path::new(PRIVATE_TMPFS).join(index.to_string());
         let mut launch = step.launch.clone();
@@ -240,9 +241,20 @@ async fn run_steps(
             }
             Ok(reading)
         };
-        let mut result = match wait_until_healthy(&mut child, trial.start_timeout, adapter).await {
-            Ok(()) => match inspect().await {
-                Ok(reading) => Ok(reading),
+        let healthy = wait_until_healthy(&mut child, trial.start_timeout, adapter).await;
+        let restart_ms = u64::try_from(restart_began.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let mut result = match healthy {
+            Ok(version) => match inspect().await {
+                Ok(reading) => {
+                    // A profile may get the version from the installed file or from the database's
+                    // cluster, and neither describes the binary in the sandbox.
+                    let version = version.filter(|_| adapter.as_aegis().is_ok());
+                    let run = Some(Box::new(TrialRun {
+                        version,
+                        restart_ms,
+                    }));
+                    Ok(Reading { run, ..reading })
+                }
                 Err(why) => match child.try_wait() {
                     Ok(Some(status)) => Err(format!("exited ({status})")),
                     _ if matches!(why, Unknown::BadResponse { .. }) => {
@@ -254,6 +266,7 @@ async fn run_steps(
             Err(why) => Err(why),
         };
         known_items.extend(result.iter().flat_map(item_names));
+        restart_began = Instant::now();
         // The last binary needs no clean stop, because no later step reads its data.
         if result.is_ok() && !is_last {
             result = stop(&mut child, trial.stop_timeout).await.and(result);
@@ -323,17 +336,18 @@ fn switchable(owner: Option<&Owner>) -> Option<&Owner> {
     owner.filter(|_| mode.is_ok_and(|mode| mode.trim() == "allow"))
 }
 
+/// Returns the version that the healthy database reports.
 async fn wait_until_healthy(
     child: &mut Child,
     limit: Millis,
     adapter: &Adapter,
-) -> Result<(), String> {
+) -> Result<Option<String>, String> {
     let mut last_probe = String::new();
     let until_healthy = async {
         loop {
             let health = adapter.health().await;
             if health.healthy {
-                break;
+                break health.version;
             }
             last_probe = health.detail;
             sleep(POLL_INTERVAL).await;

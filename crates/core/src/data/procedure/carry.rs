@@ -24,7 +24,8 @@ pub(super) async fn note_exit(
 }
 
 /// Exports the running process's memory, and adds to the facts what that leaves behind. A rehearsal
-/// only finds that out. Returns a finding if the database refuses the export of its settings.
+/// only finds that out, and returns what will be carried. Otherwise returns a finding if the database
+/// refuses the export of its settings.
 pub(super) async fn export(
     host: &mut impl DataHost,
     records: &mut Records,
@@ -43,7 +44,7 @@ pub(super) async fn export(
         Live::Stopped => return Ok(None),
         Live::Uncounted { why, .. } if why.is_login() => {
             // The rehearsal has reported a missing login, but a password can change after it.
-            let is_refused = *why == Unknown::LoginRefused;
+            let is_refused = *why == Unknown::LoginRefused && !facts.is_rehearsal;
             return Ok(is_refused.then(|| Finding::SettingsNotExported(why.clone())));
         }
         Live::Uncounted { in_use, .. } if carry.is_export_current(memory) => {
@@ -69,6 +70,10 @@ pub(super) async fn export(
                 carry.follow(memory, fence);
             }
             facts.unexportable = Some(exported.left);
+            if mode == ExportMode::Probe {
+                let export = exported.export;
+                return Ok((!export.is_empty()).then_some(Finding::WillCarry(export)));
+            }
             Ok(exported.settings_refusal.map(Finding::SettingsNotExported))
         }
         Err(why) if why.is_interruption() && facts.counted().is_some() => Err(why),

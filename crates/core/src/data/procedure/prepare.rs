@@ -74,8 +74,9 @@ async fn try_rehearse(
     };
     let mut facts = observe(host, records, task, process, Sampling::Once).await?;
     facts.is_rehearsal = true;
-    carry::export(host, records, &mut facts).await?;
+    let carried = carry::export(host, records, &mut facts).await?;
     let mut findings = remarks(&facts);
+    findings.extend(carried);
     if !matches!(
         facts.live,
         Live::Uncounted {
