@@ -21,7 +21,7 @@ use serde_json::json;
 const DOCUMENTS: &str = "a\nb\nc\n";
 
 /// Starts a cluster in which every database holds `DOCUMENTS`.
-async fn cluster() -> Cluster {
+pub async fn cluster() -> Cluster {
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
     for path in document_paths(&cluster) {

@@ -28,6 +28,7 @@ mod data_rollback;
 mod diverged_history;
 mod endurance;
 mod etcd;
+mod findings;
 mod hard_fork;
 mod host_setups;
 mod inputs;

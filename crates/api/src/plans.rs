@@ -85,6 +85,10 @@ pub struct CreatePlan {
     /// End the plan after the rehearsal. It is then `Cancelled`, or `Failed` if data would be lost.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rehearse_only: bool,
+    /// Pause before the first node if the rehearsal finds that a rollback would lose data. Requires
+    /// cluster version 3.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub review: bool,
     /// Restore the models in `accept_loss` from this data-directory copy. Requires a restart of
     /// exactly one node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -316,6 +320,7 @@ impl CreatePlan {
             accept_loss: Vec::new(),
             skip_rehearsal: false,
             rehearse_only: false,
+            review: false,
             restore_copy: None,
             nodes: None,
             scope: None,

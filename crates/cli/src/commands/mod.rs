@@ -10,6 +10,7 @@ pub(crate) mod compat;
 pub mod context;
 pub(crate) mod drain;
 pub(crate) mod edit;
+mod findings;
 pub(crate) mod hold;
 pub(crate) mod journal;
 pub(crate) mod journal_export;

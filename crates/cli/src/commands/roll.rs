@@ -33,7 +33,7 @@ use clap::{Args, Subcommand};
 use super::restart::{RestartArgs, restart};
 use super::rollback::{self, RollbackArgs};
 use super::status::{WIDTH, wrapped};
-use super::{approval, plan, upload, watch};
+use super::{approval, findings, plan, upload, watch};
 use crate::args::Format;
 use crate::exit::{Exit, Failure};
 use crate::options::data_policy::DataArgs;
@@ -283,7 +283,7 @@ async fn cancel_active_plan(
 /// plan is created if it returns an error or the user declines.
 pub(crate) async fn run_plan(
     session: &Session,
-    body: CreatePlan,
+    mut body: CreatePlan,
     detach: bool,
     describe_preview: impl Fn(&Preview) -> Result<String, String>,
 ) -> CommandResult {
@@ -297,9 +297,17 @@ pub(crate) async fn run_plan(
     let description = describe_preview(&preview).map_err(Failure::NotConfirmed)?;
     note!("{description}");
     if is_up_to_date(&preview) {
+        // Only a release from an earlier plan or upload is resolved without reading its source.
+        let is_reused = |by: &&str| by.starts_with("plan ") || *by == "an earlier upload";
+        if let Some(by) = preview.selected_by.as_deref().filter(is_reused) {
+            note!(
+                "the file from {by} was reused without checking for a newer build. To roll a new build of this version, add `--url URL` or `--file FILE`"
+            );
+        }
         output::print_for_programs(session.globals.output, &preview);
         return Ok(Exit::Reached);
     }
+    body.review = !detach && findings::can_review(session, &body).await?;
     confirm::yes_no(session, "Continue?")?;
     let Some(id) = create_and_execute(session, body, &preview, detach).await? else {
         return Ok(Exit::NeedsOperator);
@@ -343,7 +351,7 @@ async fn follow(session: &Session, id: &str, detach: bool) -> CommandResult {
         }
         return Ok(Exit::Reached);
     }
-    watch::watch(session, id, PlanStatus::Completed).await
+    findings::watch_and_review(session, id).await
 }
 
 /// Creates and starts a previewed plan. If the start fails, tries to cancel the plan.

@@ -60,7 +60,8 @@ pub enum Report {
     Entered(Step),
     /// In a hard fork, the database has stopped and stays down until the host gets a start permit.
     Stopped,
-    /// Findings of the data checks. `pause` is set if replicated writes were dropped.
+    /// Findings of the data checks. `pause` is set if replicated writes were dropped, or if a
+    /// rehearsal needs the review that its plan requested.
     Data { notes: Vec<String>, pause: bool },
     /// The newest generation ended with this result, and no older one is running on the host.
     /// `used_restart_permit` is set if the generation acted on its restart permit.

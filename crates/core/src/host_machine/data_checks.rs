@@ -31,7 +31,7 @@ use crate::data::reasons::Finding;
 use crate::data::status::LostData;
 use crate::fleet::intent::Goal;
 use crate::fleet::observation::{Notice, Report};
-use crate::plans::data_policy::DataPolicy;
+use crate::plans::data_policy::{DataPolicy, RehearsalReview};
 use crate::plans::deadlines::Deadlines;
 use crate::plans::progress::Step;
 
@@ -85,12 +85,23 @@ pub struct DataOutcome {
     pub protection: Protection,
     /// Findings for the operator.
     pub notes: Vec<String>,
-    /// Replicated writes were dropped, so the plan must pause.
+    /// Replicated writes were dropped or a rehearsal needs a review, so the plan must pause.
     pub pause: bool,
     pub lost: Vec<LostData>,
 }
 
 impl DataOutcome {
+    pub fn from_rehearsal(findings: &[Finding], policy: &DataPolicy) -> Self {
+        let can_pause = policy
+            .review
+            .is_some_and(|review| review != RehearsalReview::Settled);
+        let needs_review = |finding: &Finding| matches!(finding, Finding::RollbackWouldLose(_));
+        Self {
+            pause: can_pause && findings.iter().any(needs_review),
+            ..Self::from_findings(findings)
+        }
+    }
+
     pub fn from_findings(findings: &[Finding]) -> Self {
         let lost = findings.iter().filter_map(|finding| match finding {
             Finding::Lost(lost) => Some(lost.clone()),

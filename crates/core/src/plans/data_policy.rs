@@ -16,6 +16,9 @@ use crate::data::copy::CopyId;
 /// list it in `accept_loss` if a host cannot store those writes.
 pub const REPLICATED_WRITES: &str = "replicated-writes";
 
+/// The `detail` of a plan that is paused for a review. It is stored, so it can never change.
+pub const REVIEW_PAUSE: &str = "rollback_would_lose_data";
+
 const MODELS_MAX: usize = 32;
 /// The longest name of a data model.
 pub const MODEL_NAME_MAX: usize = 40;
@@ -37,6 +40,22 @@ pub struct DataPolicy {
     /// `accept_loss`. The host keeps the replaced files as a new copy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_copy: Option<CopyId>,
+    /// Present if the plan pauses before its first node when a rollback would lose data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub review: Option<RehearsalReview>,
+}
+
+/// The state of the pause in which an operator reviews the rehearsal's findings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum RehearsalReview {
+    /// No host has found anything to decide yet.
+    Requested,
+    /// The plan pauses once every host has rehearsed.
+    Due,
+    /// The plan has paused, or did not need to.
+    Settled,
 }
 
 impl DataPolicy {
@@ -72,7 +91,7 @@ impl DataPolicy {
 
     /// Returns the lowest cluster protocol version in which a Raft command may carry this policy.
     pub fn min_cluster_version(&self) -> Cluster {
-        if self.restore_copy.is_some() {
+        if self.restore_copy.is_some() || self.review.is_some() {
             Cluster::THIRD
         } else if self.is_default() {
             Cluster::FIRST

@@ -13,7 +13,7 @@ use crate::base::ids::{NodeName, PlanId};
 use crate::base::limits::LOSSES_MAX;
 use crate::data::status::LostData;
 use crate::journal::fact::Fact;
-use crate::plans::data_policy::{DataPolicy, MODEL_NAME_MAX};
+use crate::plans::data_policy::{DataPolicy, MODEL_NAME_MAX, REVIEW_PAUSE, RehearsalReview};
 use crate::plans::plan::{Plan, Status};
 use crate::plans::progress::{self, Progress};
 
@@ -38,7 +38,7 @@ pub fn policy(plan: &Plan, node: &NodeName, is_rolling_back: bool) -> Option<Dat
 }
 
 /// Records a host's findings. Also pauses the plan if `pause` is set, which means that the host
-/// dropped replicated writes.
+/// dropped replicated writes. From a rehearsal, it makes a requested review due instead.
 pub fn record(
     state: &mut State,
     context: &mut Context<'_>,
@@ -57,6 +57,14 @@ pub fn record(
         }
         let excess = progress.data_notes.len().saturating_sub(NOTES_MAX);
         progress.data_notes.drain(..excess);
+        if pause
+            && progress.status == progress::Status::Staging
+            && let Some(review) = plan.data.as_mut().and_then(|policy| policy.review.as_mut())
+            && *review != RehearsalReview::Settled
+        {
+            *review = RehearsalReview::Due;
+            return Ok(());
+        }
     }
     if !(pause && plan.is_advancing() && plan.can_roll_back()) {
         return Ok(());
@@ -135,4 +143,32 @@ pub fn end_rehearsal(state: &mut State, _: &mut Context<'_>, plan: &Plan) -> Res
         plan.detail = Some("the rehearsal has finished, and no node was restarted".to_owned());
     }
     Ok(())
+}
+
+/// Pauses a plan whose review is due in the entry that stages its last node, before any grant is
+/// possible.
+pub fn pause_for_review(
+    state: &mut State,
+    context: &mut Context<'_>,
+    plan: &Plan,
+) -> Result<(), Refusal> {
+    let review = plan.data.as_ref().and_then(|policy| policy.review);
+    let is_open = review.is_some_and(|review| review != RehearsalReview::Settled);
+    if !(is_open && plan.is_advancing() && plan.all_staged()) {
+        return Ok(());
+    }
+    if let Some(policy) = &mut state.plan_mut(plan.id)?.data {
+        policy.review = Some(RehearsalReview::Settled);
+    }
+    // Such a plan already declares that a rollback is impossible or discards later writes.
+    let is_declared = plan.is_irreversible() || plan.backs_up_data();
+    if review != Some(RehearsalReview::Due) || is_declared {
+        return Ok(());
+    }
+    transition_plan(state, context, plan.id, |plan| {
+        // `false`: quorum was not lost.
+        plan.pause(false)?;
+        plan.detail = Some(REVIEW_PAUSE.to_owned());
+        Ok(())
+    })
 }

@@ -115,7 +115,8 @@ impl Protector {
             DataEffect::Rehearse(task) => {
                 let rehearsed = self.rehearse(&mut session, task);
                 let prepared = cancel.run_until_cancelled(rehearsed).await;
-                DataOutcome::from_findings(&prepared.ok_or_else(Failure::cancelled)??.findings)
+                let prepared = prepared.ok_or_else(Failure::cancelled)??;
+                DataOutcome::from_rehearsal(&prepared.findings, &task.policy)
             }
             DataEffect::Protect(task) => {
                 session.prepare_whole_restore(task).await?;

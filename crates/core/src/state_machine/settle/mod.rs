@@ -57,6 +57,7 @@ fn settle_plan(state: &mut State, context: &mut Context<'_>, id: PlanId, host: O
         &mark_untouched_rolled_back,
         &pause_after_canaries,
         &data_checks::end_rehearsal,
+        &data_checks::pause_for_review,
         &preconditions::take_snapshot,
         &|state, context, plan| end_if_finished(state, context, plan, host),
     ];

@@ -4,18 +4,18 @@ use crate::base::limits::LOSSES_MAX;
 use crate::base::version::Cluster;
 use crate::data::copy::CopyId;
 use crate::data::status::{LossCause, LostData};
-use crate::fleet::observation::{Notice, Report};
+use crate::fleet::observation::{IntentResult, Notice, Report};
 use crate::journal::fact::Fact;
 use crate::plans::approval::maintenance_statement;
-use crate::plans::data_policy::DataPolicy;
+use crate::plans::data_policy::{DataPolicy, RehearsalReview};
 use crate::plans::plan::Status;
 use crate::plans::spec::{InvalidRestore, Kind, Spec};
 use crate::plans::strategy::Strategy;
-use crate::state_machine::commands::{AcknowledgeLoss, RollBackPlan};
+use crate::state_machine::commands::{AcknowledgeLoss, Command, ResumePlan, RollBackPlan};
 use crate::state_machine::data_checks;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::Reply;
-use crate::state_machine::test_log::{PLAN, TestCluster, execute, name, release, spec};
+use crate::state_machine::test_log::{PLAN, TestCluster, execute, name, old_binary, release, spec};
 
 fn loss(model: &str, records: Option<u64>) -> LostData {
     LostData {
@@ -164,4 +164,39 @@ fn restore_needs_approval_of_the_copy_and_the_models() {
     assert!(statement(data.clone()).ends_with("restart\naccept-loss sql\nrestore-copy c-3\n"));
     data.restore_copy = None;
     assert!(statement(data).ends_with("action restart\n"));
+}
+
+#[test]
+fn review_pauses_once_after_the_last_rehearsal_and_only_if_needed() {
+    let mut reviewed = spec(Strategy::default());
+    reviewed.data.review = Some(RehearsalReview::Requested);
+    let create = || Command::CreatePlan(reviewed.clone());
+    let mut older = at_version(TestCluster::with_nodes(3), Cluster::SECOND);
+    assert!(older.apply_as_operator(create()).is_err());
+    for is_needed in [false, true] {
+        let mut cluster = at_version(TestCluster::with_nodes(3), Cluster::THIRD);
+        cluster.apply_as_operator(create()).unwrap();
+        cluster.apply_as_operator(execute()).unwrap();
+        for number in 1..=3 {
+            let rollback_target = old_binary();
+            cluster
+                .report(number, Report::Preflight { rollback_target })
+                .unwrap();
+            let (notes, pause) = (Vec::new(), is_needed && number == 1);
+            cluster
+                .report(number, Report::Data { notes, pause })
+                .unwrap();
+            assert_eq!(cluster.status(), Status::InProgress);
+            cluster
+                .report_result(number, IntentResult::Staged, false)
+                .unwrap();
+        }
+        assert_eq!(matches!(cluster.status(), Status::Paused { .. }), is_needed);
+        let resume = ResumePlan {
+            plan: PLAN,
+            direction: None,
+        };
+        cluster.apply_as_operator(resume.into()).unwrap();
+        assert_eq!(cluster.status(), Status::InProgress);
+    }
 }

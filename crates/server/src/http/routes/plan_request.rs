@@ -9,7 +9,7 @@ use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::limits::HARD_FORK_UNREACHABLE_AFTER;
 use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::base::version::Cluster;
-use aegis_updates_core::plans::data_policy::DataPolicy;
+use aegis_updates_core::plans::data_policy::{DataPolicy, RehearsalReview};
 use aegis_updates_core::plans::plan::Plan;
 use aegis_updates_core::plans::spec as plans;
 use aegis_updates_core::plans::spec::{Release, Spec};
@@ -64,6 +64,7 @@ pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Pr
     // A rehearsal is a trial run of the binary on a copy of the data.
     let mut data = data_policy(call, &body.accept_loss, body.skip_rehearsal).await?;
     data.rehearse_only = body.rehearse_only;
+    data.review = (body.review && release.is_some()).then_some(RehearsalReview::Requested);
     data.restore_copy.clone_from(&body.restore_copy);
     if body.rehearse_only && (body.skip_rehearsal || drain.is_some()) {
         return Err(Kind::MalformedBody

@@ -1,0 +1,175 @@
+//! Shows the findings of a plan's rehearsal as soon as it ends, and asks whether to continue if a
+//! rollback would lose data.
+//!
+//! The cluster pauses the plan for that question, so it survives a closed terminal and a change of
+//! leader. A plan with nothing to decide never waits for the CLI.
+
+use std::collections::BTreeMap;
+use std::io::{IsTerminal as _, Write as _, stderr, stdin, stdout};
+use std::sync::{Mutex, PoisonError};
+
+use aegis_updates_api::EmptyBody;
+use aegis_updates_api::cluster::Cluster;
+use aegis_updates_api::plan::{NodeStatus, Plan, PlanNode, PlanStatus};
+use aegis_updates_api::plans::{CreatePlan, PlanResponse, PlanWriteResponse};
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::base::version;
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::plans::data_policy::REVIEW_PAUSE;
+use aegis_updates_core::plans::spec::Kind;
+use tokio::sync::oneshot;
+
+use super::watch;
+use crate::args::Format;
+use crate::exit::{Exit, Failure};
+use crate::options::data_policy::notes;
+use crate::output::term::{note, remark};
+use crate::{CommandResult, Session, output};
+
+/// Each plan's nodes as they were when this command printed their findings.
+static SHOWN: Mutex<BTreeMap<PlanId, Vec<PlanNode>>> = Mutex::new(BTreeMap::new());
+
+fn is_interactive(session: &Session) -> bool {
+    !session.globals.yes && session.globals.output == Format::Table && stdin().is_terminal()
+}
+
+/// Returns whether this plan can pause for a question after its rehearsal. Warns if only the
+/// cluster version prevents that.
+pub(super) async fn can_review(session: &Session, body: &CreatePlan) -> Result<bool, Failure> {
+    if !is_interactive(session) || body.kind != Kind::Update || body.skip_rehearsal {
+        return Ok(false);
+    }
+    let cluster: Cluster = session.client.get("/cluster").await?;
+    let is_supported = cluster.version >= version::Cluster::THIRD;
+    if !is_supported {
+        note!(
+            "warning: below cluster version 3, a roll continues even if a rollback would lose data. To check first, replace `roll` with `plan preview --rehearse`"
+        );
+    }
+    Ok(is_supported)
+}
+
+/// Returns the findings to print, once, when every node has been rehearsed.
+pub(super) fn take(plan: &Plan) -> Option<String> {
+    let is_staging =
+        |node: &PlanNode| matches!(node.status, NodeStatus::Pending | NodeStatus::Staging);
+    let mut shown = SHOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    if plan.ended_at.is_some() || plan.nodes.iter().any(is_staging) || shown.contains_key(&plan.id)
+    {
+        return None;
+    }
+    shown.insert(plan.id, plan.nodes.clone());
+    let lines = notes(plan);
+    (!lines.is_empty()).then(|| lines.join("\n"))
+}
+
+/// Prints the findings ahead of the first event that takes a node beyond staging.
+pub(super) async fn print_before(session: &Session, fact: &Fact) {
+    let is_shown = |id: &PlanId| SHOWN.lock().is_ok_and(|shown| shown.contains_key(id));
+    if let Fact::NodeStatus { plan: id, to, .. } = fact
+        && !matches!(to.as_str(), "Staging" | "Staged")
+        && !is_shown(id)
+        && let Ok(plan) = fetch(session, &id.to_string()).await
+        && let Some(text) = take(&plan)
+    {
+        remark(&text);
+    }
+}
+
+/// Removes the findings that the terminal already shows from a plan's final report. Redirected
+/// output stays complete.
+pub(super) fn omit_shown(session: &Session, mut response: PlanResponse) -> PlanResponse {
+    let is_one_screen = stdout().is_terminal() && stderr().is_terminal();
+    let shown = SHOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    if is_one_screen
+        && session.globals.output == Format::Table
+        && let Some(nodes) = shown.get(&response.plan.id)
+    {
+        for (node, earlier) in response.plan.nodes.iter_mut().zip(nodes) {
+            node.data_notes
+                .retain(|note| !earlier.data_notes.contains(note));
+        }
+    }
+    response
+}
+
+pub(super) fn awaits_review(plan: &Plan) -> bool {
+    plan.status == PlanStatus::Paused
+        && !plan.cancelling
+        && plan.detail.as_deref() == Some(REVIEW_PAUSE)
+}
+
+/// Prints the report of a plan that awaits its review.
+pub(super) fn print_pause(plan: &Plan) {
+    if let Some(text) = take(plan) {
+        remark(&text);
+    }
+    let id = plan.id;
+    output::line(&format!(
+        "{id} is paused before its first node, because a rollback would lose data."
+    ));
+    output::line(&format!("    to continue:  aegis-updates plan resume {id}"));
+    output::line(&format!("    to cancel:    aegis-updates plan cancel {id}"));
+}
+
+/// Follows a plan to its end, and asks the operator if it pauses for a review.
+pub(super) async fn watch_and_review(session: &Session, id: &str) -> CommandResult {
+    let exit = watch::watch(session, id, PlanStatus::Completed).await?;
+    if exit != Exit::NeedsOperator
+        || !is_interactive(session)
+        || !awaits_review(&fetch(session, id).await?)
+    {
+        return Ok(exit);
+    }
+    let Some(is_confirmed) = ask().await else {
+        remark("");
+        note!("no decision was made, so {id} stays paused");
+        return Ok(exit);
+    };
+    // The reply must not end a later pause, such as that of a canary.
+    if awaits_review(&fetch(session, id).await?) {
+        let action = if is_confirmed { "resume" } else { "cancel" };
+        // The request that created the plan has used the key from `--idempotency-key`.
+        let key = session.globals.idempotency_key.as_ref();
+        let key = key.map(|key| format!("{key}-{action}"));
+        let path = format!("/plans/{id}/{action}");
+        let _: PlanWriteResponse = session.client.post_keyed(&path, &EmptyBody {}, key).await?;
+    } else {
+        note!("your reply was not applied, because {id} was resumed or ended in the meantime");
+    }
+    watch::watch(session, id, PlanStatus::Completed).await
+}
+
+async fn fetch(session: &Session, id: &str) -> Result<Plan, Failure> {
+    let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    Ok(plan)
+}
+
+/// Returns the operator's decision, or `None` after Ctrl-C or the end of the input.
+async fn ask() -> Option<bool> {
+    let reply = async {
+        let (sender, receiver) = oneshot::channel();
+        // A blocking task would keep the runtime from shutting down after Ctrl-C.
+        std::thread::spawn(move || sender.send(read_decision()));
+        receiver.await.ok().flatten()
+    };
+    tokio::select! {
+        // Listen for Ctrl-C before the question appears.
+        biased;
+        _ = tokio::signal::ctrl_c() => None,
+        decision = reply => decision,
+    }
+}
+
+/// Asks until the reply is clear, so that an Enter pressed during the rehearsal decides nothing.
+fn read_decision() -> Option<bool> {
+    loop {
+        let _ = write!(stderr(), "Roll anyway? [y/n] ");
+        let line = stdin().lines().next()?.ok()?;
+        match line.trim().to_lowercase().as_str() {
+            "y" | "yes" => return Some(true),
+            "n" | "no" => return Some(false),
+            _ => {}
+        }
+    }
+}
