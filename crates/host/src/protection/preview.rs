@@ -80,14 +80,12 @@ impl DataPreview {
                 "clients cannot be refused during a restart ({why}), so a rollback cannot restore data automatically"
             ));
         }
-        if self.adapter.accepts_replication().await == Some(true) {
-            if let Err(why) = listener {
-                warnings.push(format!(
-                    "replicated writes cannot be stored ({why}), so plans on this host need --accept-loss {REPLICATED_WRITES}"
-                ));
-            }
-        } else {
-            warnings.push("Aegis replicates nothing when users or TLS are configured, so no writes are stored for replay".to_owned());
+        if let Err(why) = listener
+            && self.adapter.accepts_replication().await == Some(true)
+        {
+            warnings.push(format!(
+                "replicated writes cannot be stored ({why}), so plans on this host need --accept-loss {REPLICATED_WRITES}"
+            ));
         }
         warnings
     }

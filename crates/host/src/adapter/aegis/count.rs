@@ -152,10 +152,8 @@ impl Aegis {
             Ok(shield) => !is_carried && !shield.is_default(),
             Err(why) => *why != Unknown::NotCountable && !why.is_interruption(),
         };
-        let needs_login = self.credentials().is_some() || shield.is_err_and(|why| why.is_login());
         let kinds = [
             ("streams", has("/api/v1/streaming/channels", "/0").await),
-            ("login sessions", needs_login),
             (
                 "erasure certificates",
                 has("/api/v1/compliance/certificates", "/certificates/0").await,
