@@ -10,8 +10,11 @@ use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::access::token::Permission;
 use aegis_updates_core::base::ids::SnapshotId;
 use aegis_updates_core::base::limits::SNAPSHOTS_WAITING_MAX;
-use aegis_updates_core::state_machine::commands::{AbortSnapshot, Command, ProposeSnapshot};
-use aegis_updates_testbed::in_process::fixtures::token;
+use aegis_updates_core::base::version::{Cluster, Supported};
+use aegis_updates_core::state_machine::commands::{
+    AbortSnapshot, ChangeSettings, Command, ProposeSnapshot, RaiseVersion,
+};
+use aegis_updates_testbed::in_process::fixtures::{node_name, token};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
 use serde_json::json;
 
@@ -26,11 +29,7 @@ async fn rig_with_write_fence() -> Rig {
 }
 
 async fn propose(rig: &Rig) {
-    let propose = ProposeSnapshot {
-        epoch: None,
-        expected: None,
-        databases: Default::default(),
-    };
+    let propose = ProposeSnapshot::default();
     rig.must_apply(ME, Command::ProposeSnapshot(propose)).await;
 }
 
@@ -93,6 +92,32 @@ pub async fn too_many_snapshots() -> Case {
     for _ in 1..SNAPSHOTS_WAITING_MAX {
         propose(&rig).await;
     }
+    (rig, ApiRequest::post("/snapshots", json!({})))
+}
+
+async fn rig_at_third_version() -> Rig {
+    let rig = Rig::with_nodes(1).await;
+    let raise = RaiseVersion {
+        to: Some(Cluster::THIRD),
+        supported: [(node_name(1), Supported::THIS_BUILD)].into(),
+    };
+    rig.must_apply(ME, raise.into()).await;
+    rig
+}
+
+pub async fn snapshot_approvals_out_of_range() -> Case {
+    let request = ApiRequest::post("/cluster/settings", json!({ "snapshot_approvals": 2 }));
+    (rig_at_third_version().await, request)
+}
+
+/// The only voter has sent no health sample.
+pub async fn snapshot_voters_unreachable() -> Case {
+    let rig = rig_at_third_version().await;
+    let settings = ChangeSettings {
+        snapshot_approvals: Some(1),
+        ..ChangeSettings::default()
+    };
+    rig.must_apply(ME, settings.into()).await;
     (rig, ApiRequest::post("/snapshots", json!({})))
 }
 

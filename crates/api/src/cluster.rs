@@ -140,6 +140,10 @@ pub struct SettingsRequest {
     pub approvals: Option<usize>,
     /// The number of identity epochs between automatic state snapshots. 0 disables them.
     pub snapshot_every: Option<u64>,
+    /// The number of voters that must approve a state snapshot, from a majority to all of them.
+    /// 0 restores the default, a majority. Needs cluster version 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_approvals: Option<usize>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{NodeName, SnapshotId};
 use aegis_updates_core::snapshots;
-use aegis_updates_core::snapshots::Status;
+use aegis_updates_core::snapshots::{SnapshotLimits, Status};
 use aegis_updates_core::state_machine::state::State;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -29,6 +29,9 @@ pub struct ProposeSnapshot {
     /// Take a database backup on every node first.
     #[serde(default)]
     pub databases: bool,
+    /// Timeouts and a queue limit for this proposal. Needs cluster version 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limits: Option<SnapshotLimits>,
 }
 
 /// Deserializes an epoch, rejecting values above `i64::MAX`. The OpenAPI document declares epochs
@@ -55,6 +58,11 @@ pub struct Snapshots {
     /// The snapshot epoch that the newest committed snapshot closed.
     pub last_epoch: u64,
     pub pending: usize,
+    /// The number of voters that must currently approve a snapshot.
+    pub approvals_needed: Option<usize>,
+    /// Whether the cluster version allows `limits` in a proposal.
+    #[serde(default)]
+    pub accepts_limits: bool,
     /// Whether writes to the cluster state are blocked by a snapshot in progress.
     pub fenced: bool,
     /// The digest of the cluster state at the time of this response.
@@ -75,8 +83,9 @@ pub struct Snapshot {
     pub proposer: String,
     pub proposed_at: Option<String>,
     pub ended_at: Option<String>,
-    /// The digest of the cluster state. Null until a majority of the members report the same
-    /// digest.
+    /// The digest that the proposer requires. Null if any state is accepted.
+    pub proposed_digest: Option<Digest>,
+    /// The digest of the cluster state. Null until the snapshot is committed.
     pub digest: Option<Digest>,
     /// The journal's chain hash at the snapshot, which verifies every earlier record.
     pub chain: Option<Digest>,
@@ -147,6 +156,7 @@ impl Snapshot {
             proposer: snapshot.proposer.clone(),
             proposed_at: rfc3339(snapshot.proposed_wall_ms),
             ended_at: snapshot.ended_wall_ms.and_then(rfc3339),
+            proposed_digest: snapshot.expected,
             digest,
             chain,
             index,

@@ -2,7 +2,7 @@
 //! (settings, plans, tokens and so on) at one Raft log index. They are unrelated to Raft snapshots.
 //!
 //! While a write fence blocks changes to that state, each member hashes its own copy and signs the
-//! digest. The snapshot is committed when a majority agrees. This module defines the types, and
+//! digest. The snapshot is committed when enough voters agree. This module defines the types, and
 //! `state_machine::snapshots` implements the protocol.
 //!
 //! The *identity epoch* is a counter that increases when the members, the administrators or the
@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::base::base64::Base64;
 use crate::base::digest::Digest;
@@ -44,6 +45,25 @@ pub struct Snapshot {
     /// The nodes that must take a database backup first, with the backup's name once it exists.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub backups: BTreeMap<NodeName, Option<String>>,
+    /// The proposer's limit on the duration of the write fence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub approval_timeout_ms: Option<u64>,
+    /// The majority's digest, if the snapshot was aborted and a member reported another. If every
+    /// voter must approve, a diverged one prevents the commit, and only this identifies it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub majority_digest: Option<Digest>,
+}
+
+/// A proposer's limits for one state snapshot. Each can only lower the cluster's own limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SnapshotLimits {
+    /// Abort the snapshot if it has not started after this time.
+    pub proposal_timeout_ms: Option<u64>,
+    /// Abort the snapshot if it has blocked writes for this time without enough approvals.
+    pub approval_timeout_ms: Option<u64>,
+    /// Reject the proposal if this many snapshots are pending.
+    pub max_proposals: Option<usize>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,12 +138,17 @@ impl Snapshot {
         self.is_open() && self.backups.get(node) == Some(&None)
     }
 
-    /// Returns the members whose digest differs from the committed one.
-    pub fn diverged_members(&self) -> impl Iterator<Item = &NodeName> {
-        let digest = match &self.status {
+    /// Returns the digest with which the members are compared, if the snapshot established one.
+    pub const fn agreed_digest(&self) -> Option<&Digest> {
+        match &self.status {
             Status::Committed { digest, .. } => Some(digest),
-            _ => None,
-        };
+            _ => self.majority_digest.as_ref(),
+        }
+    }
+
+    /// Returns the members whose digest differs from the majority's.
+    pub fn diverged_members(&self) -> impl Iterator<Item = &NodeName> {
+        let digest = self.agreed_digest();
         let differs = move |reported: &Digest| digest.is_some_and(|digest| digest != reported);
         let reported = self.reported_digests.iter();
         reported.filter_map(move |(node, reported)| differs(reported).then_some(node))

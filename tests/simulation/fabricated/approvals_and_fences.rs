@@ -180,6 +180,8 @@ fn i19_catches_fenced_write_and_overdue_fence() {
                 until_run_ms,
             },
             backups: Default::default(),
+            approval_timeout_ms: None,
+            majority_digest: None,
         });
     };
     let plan = PlanId(1);

@@ -70,6 +70,7 @@ fn aborted_snapshots(log: &mut Log) {
             epoch: None,
             expected,
             databases: databases.iter().copied().map(name).collect(),
+            ..ProposeSnapshot::default()
         });
         SnapshotId(log.state.head.snapshots_proposed)
     };

@@ -186,6 +186,9 @@ pub struct Settings {
     /// Take a state snapshot automatically every N identity epochs (0: never)
     #[arg(long, value_name = "N")]
     snapshot_every: Option<u64>,
+    /// Voters that must approve a state snapshot, from a majority to all (0: a majority)
+    #[arg(long, value_name = "N")]
+    snapshot_approvals: Option<usize>,
 }
 
 /// Prints the cleanup steps that follow the removal of a member.
@@ -312,6 +315,7 @@ async fn set(session: &Session, settings: Settings) -> Result<(), Failure> {
         max_voters: settings.max_voters,
         approvals: settings.approvals,
         snapshot_every: settings.snapshot_every,
+        snapshot_approvals: settings.snapshot_approvals,
     };
     let path = "/cluster/settings";
     let api::WriteOutcome { changed } = session.client.post(path, &body).await?;
@@ -339,6 +343,14 @@ async fn set(session: &Session, settings: Settings) -> Result<(), Failure> {
         0 => note!("updates do not require approval"),
         1 => note!("updates require 1 approval from someone other than their author"),
         count => note!("updates require {count} approvals from people other than their author"),
+    }
+    match body.snapshot_approvals {
+        None => {}
+        Some(0) => note!("a majority of the voters must approve a state snapshot"),
+        Some(count) => note!(
+            "{count} of the voters must approve a state snapshot; `cluster backup` and \
+             `roll --snapshot` need that many to be reachable"
+        ),
     }
     match body.snapshot_every {
         None => {}

@@ -81,6 +81,7 @@ pub async fn run(session: &Session, Verbs::Snapshot(verb): Verbs) -> CommandResu
                     epoch,
                     databases,
                     digest: None,
+                    limits: None,
                 },
             )
             .await?;

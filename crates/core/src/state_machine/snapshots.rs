@@ -3,8 +3,8 @@
 //!
 //! A snapshot waits until no node is being disrupted and no membership change is open. It then
 //! raises a write fence that blocks changes to that state while the members hash it. It completes
-//! when a majority reports the same digest, and old plans and snapshots are then deleted. The fence
-//! expires after `FENCE_MAX`, so a failed member cannot block writes indefinitely.
+//! when `approvals_needed` voters report the same digest, and old plans and snapshots are then
+//! deleted. The fence lasts at most `FENCE_MAX`, so a failed member cannot block writes for long.
 //!
 //! The identity epoch counts changes to members, administrators and trust. `run_ms` is the
 //! replicated clock that nearly stops without a quorum.
@@ -22,9 +22,33 @@ use crate::base::limits::{
     FENCE_MAX, PLANS_KEPT, RECENT_PLANS_KEPT, ROLLBACK_WINDOW, SNAPSHOT_EVERY_PLANS, SNAPSHOTS_KEPT,
 };
 use crate::base::quorum_math::majority;
+use crate::base::version::Cluster;
 use crate::journal::fact::Fact;
 use crate::plans::plan::Plan;
 use crate::snapshots::{Snapshot, Status};
+
+/// Returns the number of approvals that an operator has configured, if any.
+pub fn configured_approvals(state: &State) -> Option<usize> {
+    state.head.cluster.as_ref()?.settings.snapshot_approvals
+}
+
+/// Returns the number of voters that must report the same digest.
+///
+/// A membership change or a restored backup can put the setting out of range. The nearest valid
+/// number then applies, so that snapshots stay possible and a minority can never commit one.
+pub fn approvals_needed(state: &State) -> usize {
+    let voters = state.head.membership.voters.len();
+    let attainable = configured_approvals(state).map_or(0, |count| count.min(voters));
+    attainable.max(majority(voters))
+}
+
+/// Returns the names of the voters.
+pub fn voter_names(state: &State) -> impl Iterator<Item = &NodeName> {
+    let nodes = state.nodes.values();
+    nodes
+        .filter(|node| state.head.membership.voters.contains(&node.member))
+        .map(|node| &node.name)
+}
 
 /// Returns the snapshot whose write fence is up, if any.
 pub fn fence(state: &State) -> Option<&Snapshot> {
@@ -92,15 +116,16 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
     let next = next
         .filter(|snapshot| is_idle && snapshot.missing_backups().next().is_none())
         .map(|snapshot| snapshot.id);
-    let status = Status::Fenced {
-        index: context.position.index,
-        until_run_ms: state.run_ms().saturating_add(FENCE_MAX.0),
-    };
+    let run_ms = state.run_ms();
     if let Some(id) = next
         && let Some(snapshot) = state.snapshots.get_mut(&id)
         && snapshot.is_open()
     {
-        snapshot.status = status;
+        let timeout_ms = snapshot.approval_timeout_ms.unwrap_or(FENCE_MAX.0);
+        snapshot.status = Status::Fenced {
+            index: context.position.index,
+            until_run_ms: run_ms.saturating_add(timeout_ms.min(FENCE_MAX.0)),
+        };
     }
 }
 
@@ -128,27 +153,14 @@ fn final_status(state: &State, snapshot: &Snapshot) -> Option<Status> {
         }
         _ => return None,
     };
-    // Count the voters that reported each digest.
-    let voters = &state.head.membership.voters;
-    let needed = majority(voters.len());
-    let mut votes_by_digest: BTreeMap<Digest, usize> = BTreeMap::new();
-    for (name, digest) in &snapshot.reported_digests {
-        let is_voter = |member| voters.contains(member);
-        if state
-            .nodes
-            .get(name)
-            .is_some_and(|node| is_voter(&node.member))
-        {
-            *votes_by_digest.entry(*digest).or_default() += 1;
-        }
-    }
-    match votes_by_digest
-        .into_iter()
-        .find(|(_, count)| *count >= needed)
-    {
-        Some((digest, _)) if snapshot.expected.is_some_and(|expected| expected != digest) => {
-            aborted(text.snapshot_digest_mismatch())
-        }
+    let needed = approvals_needed(state);
+    let is_unexpected =
+        |digest: Digest| snapshot.expected.is_some_and(|expected| expected != digest);
+    // If a majority contradicts the proposal, no further approval can commit it.
+    let decided = majority_vote(state, snapshot)
+        .filter(|(digest, approvals)| *approvals >= needed || is_unexpected(*digest));
+    match decided {
+        Some((digest, _)) if is_unexpected(digest) => aborted(text.snapshot_digest_mismatch()),
         Some((digest, _)) => Some(Status::Committed {
             index,
             digest,
@@ -156,11 +168,42 @@ fn final_status(state: &State, snapshot: &Snapshot) -> Option<Status> {
             journal: state.head.journal.last_index,
         }),
         None if has_passed(until_run_ms) => aborted(text.snapshot_no_majority(
-            voters.len(),
+            state.head.membership.voters.len(),
             needed,
             snapshot.reported_digests.len(),
         )),
         None => None,
+    }
+}
+
+/// Returns the digest that a majority of the voters reported, and how many reported it. A report of
+/// any other digest is not an approval.
+fn majority_vote(state: &State, snapshot: &Snapshot) -> Option<(Digest, usize)> {
+    let mut votes: BTreeMap<Digest, usize> = BTreeMap::new();
+    for digest in voter_names(state).filter_map(|name| snapshot.reported_digests.get(name)) {
+        *votes.entry(*digest).or_default() += 1;
+    }
+    let needed = majority(state.head.membership.voters.len());
+    votes.into_iter().find(|(_, count)| *count >= needed)
+}
+
+/// Records the members that differed from the majority in an aborted snapshot.
+fn record_divergence(state: &mut State, context: &mut Context<'_>, snapshot: &Snapshot) {
+    if state.head.version >= Cluster::THIRD
+        && let Some((digest, _)) = majority_vote(state, snapshot)
+        && snapshot
+            .reported_digests
+            .values()
+            .any(|reported| *reported != digest)
+        && let Some(row) = state.snapshots.get_mut(&snapshot.id)
+    {
+        row.majority_digest = Some(digest);
+        let facts = row.diverged_members().map(|node| Fact::SnapshotCompared {
+            snapshot: snapshot.id,
+            node: node.clone(),
+            same: false,
+        });
+        context.facts.extend(facts);
     }
 }
 
@@ -175,10 +218,13 @@ pub fn end(state: &mut State, context: &mut Context<'_>, snapshot: &Snapshot, st
                 .facts
                 .extend(completion_facts(state, snapshot, *digest));
         }
-        Status::Aborted { why } => context.facts.push(Fact::SnapshotAborted {
-            snapshot: snapshot.id,
-            why: why.clone(),
-        }),
+        Status::Aborted { why } => {
+            record_divergence(state, context, snapshot);
+            context.facts.push(Fact::SnapshotAborted {
+                snapshot: snapshot.id,
+                why: why.clone(),
+            });
+        }
         Status::Waiting { .. } | Status::Fenced { .. } => return,
     }
     let wall_ms = state.head.clock.wall_ms;

@@ -21,6 +21,7 @@ use aegis_updates_core::state_machine::commands::{
     Apply, Change, Command, MarkNodeDown, OpenMembership, RaiseVersion, ReleaseSlot,
 };
 use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::snapshots::{configured_approvals, voter_names};
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_core::state_machine::submission::{Submission, run_ms};
 use aegis_updates_raft::application::Payload;
@@ -264,6 +265,16 @@ impl Replica {
             Command::OpenMembership(OpenMembership {
                 change: Change::Remove { node, reachable },
             }) => (node, reachable),
+            Command::ProposeSnapshot(proposal) => {
+                let (state, within) = (self.state(), HEALTH_AGE_MAX.as_duration());
+                if configured_approvals(&state).is_some() {
+                    proposal.unreachable = voter_names(&state)
+                        .filter(|node| !self.0.samples.seen_within(term, node, within))
+                        .cloned()
+                        .collect();
+                }
+                return;
+            }
             Command::RaiseVersion(RaiseVersion { supported, .. }) => {
                 *supported = self.0.samples.supported(term);
                 return;

@@ -170,6 +170,7 @@ mod tests {
             voters_max: 3,
             approvals: 2,
             snapshot_every: 0,
+            snapshot_approvals: None,
         };
         let created = Fact::PlanCreated {
             plan: PLAN,

@@ -27,11 +27,10 @@ use crate::state_machine::state::Reply;
 use crate::state_machine::test_log::{PLAN, TestCluster, execute, name, spec};
 
 /// Proposes a snapshot. If `expected` is set, the snapshot aborts on any other digest.
-fn propose(cluster: &mut TestCluster, expected: Option<Digest>) -> SnapshotId {
+pub(super) fn propose(cluster: &mut TestCluster, expected: Option<Digest>) -> SnapshotId {
     let propose = ProposeSnapshot {
-        epoch: None,
         expected,
-        databases: Default::default(),
+        ..ProposeSnapshot::default()
     };
     match cluster.apply_as_operator(Command::ProposeSnapshot(propose)) {
         Ok(Reply::Snapshot { id }) => id,
@@ -40,7 +39,7 @@ fn propose(cluster: &mut TestCluster, expected: Option<Digest>) -> SnapshotId {
 }
 
 /// Applies a member's approval with the digest that it computed.
-fn approve_snapshot(
+pub(super) fn approve_snapshot(
     cluster: &mut TestCluster,
     snapshot: SnapshotId,
     member: u64,
@@ -58,12 +57,12 @@ fn approve_snapshot(
         .unwrap();
 }
 
-fn get_snapshot(cluster: &TestCluster, id: SnapshotId) -> Snapshot {
+pub(super) fn get_snapshot(cluster: &TestCluster, id: SnapshotId) -> Snapshot {
     cluster.state.snapshots[&id].clone()
 }
 
 /// Advances `run_ms`, the replicated clock for timeouts, and applies a tick.
-fn advance_time(cluster: &mut TestCluster, ms: u64) {
+pub(super) fn advance_time(cluster: &mut TestCluster, ms: u64) {
     cluster.state.head.clock.run_ms += ms;
     cluster.apply_as_leader(Command::Tick(Tick { previous_ms: 0 }));
 }

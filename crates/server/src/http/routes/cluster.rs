@@ -139,6 +139,7 @@ async fn set(call: Call, body: SettingsRequest) -> Result<WriteOutcome, Problem>
         voters_max: body.max_voters,
         approvals: body.approvals,
         snapshot_every: body.snapshot_every,
+        snapshot_approvals: body.snapshot_approvals,
     };
     Ok(call.submit(change).await?.into())
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::snapshots::{ProposeSnapshot, Snapshot, Snapshots, StateSnapshotResponse};
 use aegis_updates_core::base::ids::SnapshotId;
+use aegis_updates_core::base::version::Cluster;
 use aegis_updates_core::state_machine::commands::AbortSnapshot;
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::Reply;
@@ -34,6 +35,8 @@ async fn list(call: Call) -> Result<Snapshots, Problem> {
         snapshots: rows.map(|row| Snapshot::from_state(row, state)).collect(),
         last_epoch: state.head.snapshot_epoch,
         pending: state.snapshots.open().count(),
+        approvals_needed: Some(snapshots::approvals_needed(state)),
+        accepts_limits: state.head.version >= Cluster::THIRD,
         // Whether a snapshot in progress is blocking writes to the operator-managed state.
         fenced: snapshots::fence(state).is_some(),
         // The current digest of that state.
@@ -57,6 +60,9 @@ async fn propose(
     let command = commands::ProposeSnapshot {
         epoch: body.epoch,
         expected: body.digest,
+        limits: body.limits,
+        // The leader fills this in.
+        unreachable: BTreeSet::new(),
         // The nodes that must also back up their database: all or none.
         databases: if body.databases {
             call.read().await?.state.nodes.keys().cloned().collect()

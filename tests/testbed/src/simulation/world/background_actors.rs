@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName, SnapshotId};
+use aegis_updates_core::base::version::Cluster;
 use aegis_updates_core::plans::plan::{Plan, Status};
 use aegis_updates_core::plans::spec::{Release, Spec};
 use aegis_updates_core::plans::strategy::Strategy;
@@ -18,8 +19,8 @@ use aegis_updates_core::releases::repository::{Metadata, Repository, Versions};
 use aegis_updates_core::snapshots;
 use aegis_updates_core::state_machine::approvals;
 use aegis_updates_core::state_machine::commands::{
-    AdvanceEpoch, ApproveSnapshot, Command, ExecutePlan, InvalidateCache, ProposeSnapshot,
-    PruneJournal, RecordBackup, TrustRepository, UpdateMetadata,
+    AdvanceEpoch, ApproveSnapshot, ChangeSettings, Command, ExecutePlan, InvalidateCache,
+    ProposeSnapshot, PruneJournal, RecordBackup, TrustRepository, UpdateMetadata,
 };
 
 use super::World;
@@ -70,14 +71,7 @@ impl World {
                 self.submit("invalidate", command);
             }
             (_, _, _) if random.percent(3) => self.prune_journal(),
-            (_, _, _) if random.percent(3) => {
-                let propose = ProposeSnapshot {
-                    epoch: None,
-                    expected: None,
-                    databases: Default::default(),
-                };
-                self.submit("propose a snapshot", Command::ProposeSnapshot(propose));
-            }
+            (_, _, _) if random.percent(3) => self.propose_snapshot(),
             // An operator may advance the identity epoch, a cluster-wide counter, during a hard
             // fork (an update to a release that cannot run beside the old one).
             (_, _, _) if self.config.strategy.hard_fork && random.percent(10) => {
@@ -130,6 +124,23 @@ impl World {
             },
             data: Default::default(),
         }))
+    }
+
+    /// Proposes a state snapshot. From the second one on, every voter must approve, unless the plan
+    /// depends on a snapshot: a lost voter would then pause it forever.
+    fn propose_snapshot(&mut self) {
+        let head = &self.oracle.state.head;
+        if head.version >= Cluster::THIRD
+            && head.snapshots_proposed > 0
+            && !self.config.strategy.snapshot
+        {
+            let settings = ChangeSettings {
+                snapshot_approvals: Some(head.membership.voters.len()),
+                ..ChangeSettings::default()
+            };
+            self.submit("require every voter's approval", settings.into());
+        }
+        self.submit("propose a snapshot", ProposeSnapshot::default().into());
     }
 
     /// Submits a member's approval of a state snapshot to the current leader.

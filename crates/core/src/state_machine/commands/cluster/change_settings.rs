@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::address::redact_urls;
+use crate::base::quorum_math::majority;
 use crate::base::version::Cluster;
 use crate::journal::fact::Fact;
 use crate::plans::origins::Origins;
@@ -30,9 +31,18 @@ pub struct ChangeSettings {
     /// The number of changes to members, administrators or trust between automatic state snapshots
     /// (majority-signed digests of the cluster state). 0 disables them.
     pub snapshot_every: Option<u64>,
+    /// The number of voters that must approve a state snapshot, from a majority to all of them.
+    /// 0 restores the default, a majority. Needs cluster version 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_approvals: Option<usize>,
 }
 
 impl Apply for ChangeSettings {
+    fn min_cluster_version(&self) -> Cluster {
+        self.snapshot_approvals
+            .map_or(Cluster::FIRST, |_| Cluster::THIRD)
+    }
+
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Client
     }
@@ -48,7 +58,11 @@ impl Apply for ChangeSettings {
             voters_max,
             approvals,
             snapshot_every,
+            snapshot_approvals,
         } = self;
+        if let Some(asked) = *snapshot_approvals {
+            check_snapshot_approvals(state, asked)?;
+        }
         let approver_count = approvals::count_approvers(state);
         if let Some(needed) = approvals.filter(|needed| *needed > approver_count) {
             return Err(Refusal::TooFewApprovers {
@@ -70,6 +84,9 @@ impl Apply for ChangeSettings {
             voters_max: voters_max.unwrap_or(current.voters_max),
             approvals: approvals.unwrap_or(current.approvals),
             snapshot_every: snapshot_every.unwrap_or(current.snapshot_every),
+            snapshot_approvals: snapshot_approvals
+                .or(current.snapshot_approvals)
+                .filter(|count| *count > 0),
         };
         // The release source must be allowed by the resulting allowlist.
         let validated = Origins::parse(&new_settings.url_allow).and_then(|origins| {
@@ -99,7 +116,21 @@ impl Apply for ChangeSettings {
             voters_max: new_settings.voters_max,
             approvals: new_settings.approvals,
             snapshot_every: new_settings.snapshot_every,
+            snapshot_approvals: new_settings.snapshot_approvals,
         });
         Ok(Reply::Done)
     }
+}
+
+fn check_snapshot_approvals(state: &State, asked: usize) -> Result<(), Refusal> {
+    let voters = state.head.membership.voters.len();
+    let majority = majority(voters);
+    if asked == 0 || (majority..=voters).contains(&asked) {
+        return Ok(());
+    }
+    Err(Refusal::SnapshotApprovalsOutOfRange {
+        asked,
+        majority,
+        voters,
+    })
 }

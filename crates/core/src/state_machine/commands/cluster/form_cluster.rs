@@ -130,6 +130,9 @@ pub struct Settings {
     /// Number of identity epochs between automatic state snapshots. 0 disables them.
     #[serde(default = "snapshot_every")]
     pub snapshot_every: u64,
+    /// Number of voters that must approve a state snapshot. If omitted, a majority must.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_approvals: Option<usize>,
 }
 
 /// The serde default of `Settings::snapshot_every`.
@@ -146,6 +149,7 @@ impl Default for Settings {
             voters_max: VOTERS_MAX,
             approvals: 0,
             snapshot_every: SNAPSHOT_EVERY,
+            snapshot_approvals: None,
         }
     }
 }

@@ -2,7 +2,7 @@
 //! same cluster state.
 //!
 //! The digest covers the operator-managed state as of the entry that raised the write fence, which
-//! blocks changes to that state. `snapshots::settle` completes the snapshot when a majority of
+//! blocks changes to that state. `snapshots::settle` completes the snapshot when enough
 //! voters report the same digest.
 
 use serde::{Deserialize, Serialize};

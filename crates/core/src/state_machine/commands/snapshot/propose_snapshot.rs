@@ -11,11 +11,13 @@ use serde::{Deserialize, Serialize};
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeName, SnapshotId};
 use crate::base::limits::{DATABASE_BACKUP_MAX, SNAPSHOT_WAIT_MAX, SNAPSHOTS_WAITING_MAX};
+use crate::base::version::Cluster;
 use crate::journal::fact::Fact;
-use crate::snapshots::{Snapshot, Status};
+use crate::snapshots::{Snapshot, SnapshotLimits, Status};
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
+use crate::state_machine::snapshots::{approvals_needed, voter_names};
 use crate::state_machine::state::{Reply, State};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,14 +29,29 @@ pub struct ProposeSnapshot {
     /// The nodes that must back up their database before the write fence is raised.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub databases: BTreeSet<NodeName>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limits: Option<SnapshotLimits>,
+    /// The voters that have not reported recently. The leader fills this in if the number of
+    /// approvals is configured. Otherwise, committing the entry proves that enough are reachable.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unreachable: BTreeSet<NodeName>,
 }
 
 impl Apply for ProposeSnapshot {
+    fn min_cluster_version(&self) -> Cluster {
+        if self.limits.is_some() || !self.unreachable.is_empty() {
+            Cluster::THIRD
+        } else {
+            Cluster::FIRST
+        }
+    }
+
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Client
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        self.check_reachable(state)?;
         let proposer = state.name_of(context.actor);
         let id = self.open(state, context, proposer)?;
         Ok(Reply::Snapshot { id })
@@ -42,6 +59,22 @@ impl Apply for ProposeSnapshot {
 }
 
 impl ProposeSnapshot {
+    /// Rejects a proposal that would block writes until it timed out.
+    fn check_reachable(&self, state: &State) -> Result<(), Refusal> {
+        let (unreachable, reachable): (Vec<_>, Vec<_>) = voter_names(state)
+            .cloned()
+            .partition(|name| self.unreachable.contains(name));
+        let needed = approvals_needed(state);
+        if unreachable.is_empty() || reachable.len() >= needed {
+            return Ok(());
+        }
+        Err(Refusal::SnapshotVotersUnreachable {
+            needed,
+            reachable: reachable.len(),
+            unreachable,
+        })
+    }
+
     /// Adds the snapshot in status `Waiting`. Plans and automatic snapshots call this directly.
     pub fn open(
         &self,
@@ -56,10 +89,10 @@ impl ProposeSnapshot {
             .iter()
             .copied()
             .fold(state.head.snapshot_epoch, u64::max);
-        if open_epochs.len() >= SNAPSHOTS_WAITING_MAX {
-            return Err(Refusal::TooManySnapshots {
-                limit: SNAPSHOTS_WAITING_MAX,
-            });
+        let limits = self.limits.unwrap_or_default();
+        let limit = SNAPSHOTS_WAITING_MAX.min(limits.max_proposals.unwrap_or(usize::MAX));
+        if open_epochs.len() >= limit {
+            return Err(Refusal::TooManySnapshots { limit });
         }
         let epoch = self.epoch.unwrap_or_else(|| newest.saturating_add(1));
         if epoch <= newest {
@@ -70,6 +103,10 @@ impl ProposeSnapshot {
         } else {
             DATABASE_BACKUP_MAX
         };
+        let timeout_ms = limits
+            .proposal_timeout_ms
+            .unwrap_or(u64::MAX)
+            .min(timeout.0);
         state.head.snapshots_proposed += 1;
         let snapshot = Snapshot {
             id: SnapshotId(state.head.snapshots_proposed),
@@ -81,6 +118,8 @@ impl ProposeSnapshot {
             ended_wall_ms: None,
             reported_digests: Default::default(),
             signatures: Default::default(),
+            approval_timeout_ms: limits.approval_timeout_ms,
+            majority_digest: None,
             backups: self
                 .databases
                 .iter()
@@ -88,7 +127,7 @@ impl ProposeSnapshot {
                 .collect(),
             // If nothing blocks it, `settle` raises the fence in this same entry.
             status: Status::Waiting {
-                until_run_ms: state.run_ms().saturating_add(timeout.0),
+                until_run_ms: state.run_ms().saturating_add(timeout_ms),
             },
         };
         context.facts.push(Fact::SnapshotProposed {
