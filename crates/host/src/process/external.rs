@@ -22,7 +22,7 @@ use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::dependents::Dependents;
-use super::detect::{describe_move, detect_manager, serving_process};
+use super::detect::{DetectedManager, describe_move, detect_manager, serving_process};
 use super::launch_inputs::LaunchInputs;
 use super::{
     Error, FAILURE_LOG_LINES, ProcessIdentity, ProcessManager, StopMethod, format_failure, proc,
@@ -65,6 +65,12 @@ pub trait ServiceBackend: Send + Sync + 'static {
     /// Returns the command with which an operator starts the database.
     fn start_command(&self) -> Option<String> {
         None
+    }
+
+    /// Whether `actual` is known to be another service. This explains a failed query, for example
+    /// of a unit that was masked or deleted.
+    fn is_replaced_by(&self, _actual: &DetectedManager) -> bool {
+        false
     }
 
     /// Queries the manager for the status of the service that runs the binary at `install`.
@@ -202,26 +208,28 @@ impl ExternalManager {
     async fn query_status(&self) -> Result<ServiceStatus, Error> {
         let is_down =
             |status: &ServiceStatus| status.pid.is_none() && status.state != ServiceState::Up;
-        let status = self.backend.query_status(&self.install).await?;
-        let Some(port) = self.port.filter(|_| is_down(&status)) else {
-            return Ok(status);
+        let status = self.backend.query_status(&self.install).await;
+        let Some(port) = self.port.filter(|_| status.as_ref().map_or(true, is_down)) else {
+            return status;
         };
         let install = self.install.clone();
         let serving = files::run_blocking(move || {
             let pid = serving_process(&install, port)?;
-            Some((
-                ProcessIdentity::from_pid(pid)?,
-                describe_move(pid, &detect_manager(pid)),
-            ))
+            Some((ProcessIdentity::from_pid(pid)?, detect_manager(pid)))
         });
-        let Some((process, why)) = serving.await else {
-            return Ok(status);
+        let Some((process, actual)) = serving.await else {
+            return status;
         };
-        // The service itself may have started that process since the first query.
-        let status = self.backend.query_status(&self.install).await?;
-        if !is_down(&status) || !process.is_running() {
-            return Ok(status);
+        if status.is_ok() {
+            // The service itself may have started that process since the first query.
+            let status = self.backend.query_status(&self.install).await?;
+            if !is_down(&status) || !process.is_running() {
+                return Ok(status);
+            }
+        } else if !self.backend.is_replaced_by(&actual) {
+            return status;
         }
+        let why = describe_move(process.pid, &actual);
         self.cache().status = None;
         Err(Error::Manager {
             manager: self.backend.name(),
@@ -577,19 +585,62 @@ mod tests {
         assert!(error.to_string().contains("hook stop failed"), "{error}");
     }
 
+    struct StoppedService;
+
+    impl ServiceBackend for StoppedService {
+        fn name(&self) -> String {
+            "old".to_owned()
+        }
+
+        fn start_command(&self) -> Option<String> {
+            Some("start old".to_owned())
+        }
+
+        fn query_status<'a>(
+            &'a self,
+            _: &'a Install,
+        ) -> BoxFuture<'a, Result<ServiceStatus, Error>> {
+            Box::pin(std::future::ready(Ok(ServiceStatus {
+                pid: None,
+                state: ServiceState::Stopped,
+                auto_restart: true,
+                restart_delay: Duration::ZERO,
+                launch_inputs: LaunchInputs::default(),
+                last_exit: None,
+                drift: None,
+                stop_blocker: None,
+                restart_count: 0,
+            })))
+        }
+
+        fn start(&self, _: ServiceState) -> BoxFuture<'_, Result<(), Error>> {
+            panic!("a second database was started")
+        }
+
+        fn restart(&self) -> BoxFuture<'_, Result<(), Error>> {
+            self.start(ServiceState::Stopped)
+        }
+
+        fn stop(&self) -> BoxFuture<'_, Result<(), Error>> {
+            Box::pin(async { Ok(()) })
+        }
+
+        fn status_cache_ttl(&self) -> Duration {
+            Duration::ZERO
+        }
+    }
+
     #[tokio::test]
     async fn service_is_not_started_beside_a_database_that_moved() {
-        // This process stands in for the database.
+        // This process acts as the database.
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let directory = tempfile::tempdir().unwrap();
-        let backend = CommandBackend {
-            start: vec!["false".to_owned()],
-            status: ["sh", "-c", "exit 3"].map(str::to_owned).into(),
-            port: 1,
-        };
-        let manager =
-            ExternalManager::new(backend, std::env::current_exe().unwrap(), directory.path())
-                .with_port(listener.local_addr().unwrap().port());
+        let manager = ExternalManager::new(
+            StoppedService,
+            std::env::current_exe().unwrap(),
+            directory.path(),
+        )
+        .with_port(listener.local_addr().unwrap().port());
         let error = manager.wait_for_start().await.unwrap_err().to_string();
         assert!(
             error.contains(&format!("runs as process {}", std::process::id())),

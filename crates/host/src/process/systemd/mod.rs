@@ -15,6 +15,7 @@ use tokio::process::Command;
 
 use self::drift::DirectProcess;
 pub use self::ownership::{started_process, unit_of};
+use super::detect::DetectedManager;
 use super::external::{ServiceBackend, ServiceState, ServiceStatus, run};
 use super::launch_inputs::LaunchInputs;
 use super::{Error, proc};
@@ -265,6 +266,10 @@ impl ServiceBackend for Systemd {
         command.arg(format!("_SYSTEMD_UNIT={}", self.unit));
         command.arg(format!("--lines={lines}"));
         Box::pin(async move { run(&self.name(), command).await })
+    }
+
+    fn is_replaced_by(&self, actual: &DetectedManager) -> bool {
+        matches!(actual, DetectedManager::Systemd { unit } if *unit != self.unit)
     }
 
     fn start_command(&self) -> Option<String> {
