@@ -35,7 +35,7 @@ use aegis_updates_host::binary::inspect::InspectRequest;
 use aegis_updates_host::trust;
 use aegis_updates_host::trust::{SignedRelease, VerifiedRepository};
 use aegis_updates_server::control::service::{
-    ArtifactService, HostService, JournalCursor, MembershipAction, MembershipService,
+    ArtifactService, HostService, JournalCursor, JournalError, MembershipAction, MembershipService,
     MetadataSource, PlanningService, Readiness, RepositoryService, StateService, StatusService,
     Unavailable, WriteError, WriteRequest,
 };
@@ -226,8 +226,7 @@ impl StateService for InMemoryService {
         order: Order,
         after: Option<JournalCursor>,
         limit: usize,
-    ) -> BoxFuture<'_, Result<Vec<Arc<Record>>, aegis_updates_server::control::service::JournalError>>
-    {
+    ) -> BoxFuture<'_, Result<Vec<Arc<Record>>, JournalError>> {
         let mut records: Vec<_> = self
             .locked()
             .journal
