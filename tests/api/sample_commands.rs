@@ -15,6 +15,7 @@ use aegis_updates_core::plans::deadlines::Deadlines;
 use aegis_updates_core::plans::gates::Gate;
 use aegis_updates_core::plans::plan::Direction;
 use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::releases::distribution::SharingPolicy;
 use aegis_updates_core::releases::quarantine::Revocation;
 use aegis_updates_core::scopes::Scope;
 use aegis_updates_core::state_machine::commands::plan::edit_plan::Source;
@@ -22,10 +23,10 @@ use aegis_updates_core::state_machine::commands::{
     AbortSnapshot, AcknowledgeLoss, AdvanceEpoch, ApprovePlan, ApproveSnapshot, CancelPlan, Change,
     ChangeSettings, ClearDrift, CloseMembership, Command, DropScope, EditPlan, ExecutePlan,
     FormCluster, HoldRolls, InvalidateCache, LabelNode, LiftQuarantine, MarkNodeDown, MarkNodeUp,
-    OpenMembership, OverrideGate, PausePlan, ProposeSnapshot, PruneJournal, PutScope,
-    QuarantineRelease, RaiseVersion, RecordUpload, ReleaseHold, ReleaseSlot, ReplaceAdmin,
-    RestoreBackups, RestoreState, ResumePlan, RetryNode, RevokeToken, RollBackPlan, RotateToken,
-    ScheduleRolls, Settings, SkipNode, StartCaRotation, TrustRepository, UndrainNode,
+    OpenMembership, OverrideGate, PausePlan, ProposeSnapshot, PruneJournal, PublishPolicy,
+    PutScope, QuarantineRelease, RaiseVersion, RecordUpload, ReleaseHold, ReleaseSlot,
+    ReplaceAdmin, RestoreBackups, RestoreState, ResumePlan, RetryNode, RevokeToken, RollBackPlan,
+    RotateToken, ScheduleRolls, Settings, SkipNode, StartCaRotation, TrustRepository, UndrainNode,
     UpdateMetadata,
 };
 use aegis_updates_testbed::in_process::fixtures::{
@@ -169,7 +170,8 @@ pub fn release_commands() -> Vec<Command> {
         window,
         cohorts: [].into(),
     });
-    vec![trust, quarantine, update_metadata, lift, schedule]
+    let publish = PublishPolicy::Sharing(SharingPolicy { enabled: false }).into();
+    vec![trust, quarantine, update_metadata, lift, schedule, publish]
 }
 
 /// Commands for forming and joining a cluster, settings, CA rotation, the cluster version and

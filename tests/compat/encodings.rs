@@ -13,10 +13,11 @@ use aegis_updates_core::base::version::{Cluster, Supported};
 use aegis_updates_core::data::status::{LossCause, LostData};
 use aegis_updates_core::fleet::intent::{Permit, PermitKind};
 use aegis_updates_core::fleet::observation::{Database, Notice, Observation, Report};
+use aegis_updates_core::releases::distribution::SharingPolicy;
 use aegis_updates_core::state_machine::apply::apply;
 use aegis_updates_core::state_machine::commands::{
     AcceptPermit, AcknowledgeLoss, Change, Command, CreateToken, FormCluster, OpenMembership,
-    OpenTerm, PausePlan, RaiseVersion, RecordNoReturn, Settings, Tick,
+    OpenTerm, PausePlan, PublishPolicy, RaiseVersion, RecordNoReturn, Settings, Tick,
 };
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_core::state_machine::submission::{Position, RequestKey, Submission};
@@ -126,6 +127,10 @@ fn entries() -> Vec<(&'static str, Submission)> {
                 node: "a".parse().unwrap(),
             }
             .into(),
+        ),
+        (
+            "publish_policy",
+            PublishPolicy::Sharing(SharingPolicy { enabled: false }).into(),
         ),
     ];
     commands

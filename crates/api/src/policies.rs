@@ -1,11 +1,12 @@
-//! Request and response types for the activation policy, which decides when signed releases are
-//! rolled (installed by a rolling update) automatically.
+//! Request and response types for the discovery, sharing and activation policies. The last decides
+//! when signed releases are rolled (installed by a rolling update) automatically.
 //!
 //! A cohort is a named group of clusters to which a publisher can limit automatic rolls.
 
 use std::collections::BTreeSet;
 
 use aegis_updates_core::plans::window::Window;
+pub use aegis_updates_core::releases::distribution::{DiscoveryPolicy, SharingPolicy};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -26,6 +27,10 @@ pub struct ActivationPolicy {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PolicyResponse {
+    #[serde(default)]
+    pub discovery: DiscoveryPolicy,
+    #[serde(default)]
+    pub sharing: SharingPolicy,
     pub activation: ActivationPolicy,
     /// The URL of the trusted repository, whose signature a release needs. Null if no repository is
     /// trusted.

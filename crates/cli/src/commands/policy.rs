@@ -1,14 +1,16 @@
-//! The `policy` commands, which show the cluster's release policy and control when signed releases
-//! are rolled (installed by a rolling update) automatically. The API calls this decision
-//! activation.
+//! The `policy` commands, which control how the cluster discovers and shares releases, and when it
+//! rolls signed releases automatically. The API calls the last decision activation.
 //!
 //! A cohort is a named group of clusters to which a publisher can limit automatic rolls.
 
 use std::collections::BTreeSet;
 
 use aegis_updates_api as api;
-use aegis_updates_api::policies::{ActivationPolicy, Evaluate, PolicyResponse};
+use aegis_updates_api::policies::{
+    ActivationPolicy, DiscoveryPolicy, Evaluate, PolicyResponse, SharingPolicy,
+};
 use aegis_updates_api::releases::{Activation, ActivationDecision, Releases};
+use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::journal::messages::describe_schedule;
 use clap::Subcommand;
 
@@ -23,7 +25,7 @@ const ACTIVATION_PATH: &str = "/policies/activation/cluster";
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
-    /// Manage the policy for rolling signed releases automatically
+    /// Manage how releases are discovered, shared and rolled
     #[command(subcommand)]
     Policy(PolicyVerb),
 }
@@ -48,6 +50,22 @@ pub enum PolicyVerb {
         #[arg(long)]
         cohort: Vec<String>,
     },
+    /// Set how often the trusted repository is polled
+    ///
+    /// A host with a shorter `origins.look_every` polls more often while it is the leader.
+    Discovery {
+        /// Longest time between polls, from 1s to 24h, or `default` to let each host decide
+        interval: String,
+    },
+    /// Set whether members serve releases to each other
+    ///
+    /// If sharing is off, each host downloads from the origin, and uploaded releases cannot be
+    /// rolled. A host with `origins.shares = false` never serves releases.
+    Sharing {
+        /// Whether to allow sharing
+        #[arg(value_parser = ["on", "off"])]
+        state: String,
+    },
     /// Check whether a signed release would be rolled automatically now
     ///
     /// If it would not, lists every reason and exits with status 3.
@@ -59,7 +77,7 @@ pub enum PolicyVerb {
 
 const POLICY: &[Column<PolicyResponse>] = columns![PolicyResponse:
     "automatic rolls" activation as format_schedule, "trusted repository" repository as format_repository, "required approvals" approvals,
-    "allowed URLs" url_allow,
+    "allowed URLs" url_allow, "discovery" discovery as DiscoveryPolicy::describe, "sharing" sharing as SharingPolicy::describe,
 ];
 
 pub async fn run(session: &Session, Verbs::Policy(verb): Verbs) -> CommandResult {
@@ -71,6 +89,22 @@ pub async fn run(session: &Session, Verbs::Policy(verb): Verbs) -> CommandResult
             output::warn_if_stale(response.stale_ms);
         }
         PolicyVerb::Set { window, cohort } => set(session, &window, cohort).await?,
+        PolicyVerb::Discovery { interval } => {
+            let interval = (interval != "default").then(|| interval.parse::<Millis>());
+            let interval = interval
+                .transpose()
+                .map_err(|error| Failure::usage(error.to_string()))?;
+            let body = DiscoveryPolicy { interval };
+            let _: api::WriteOutcome = client.put("/policies/discovery/cluster", &body).await?;
+            note!("{}", body.describe());
+        }
+        PolicyVerb::Sharing { state } => {
+            let body = SharingPolicy {
+                enabled: state == "on",
+            };
+            let _: api::WriteOutcome = client.put("/policies/sharing/cluster", &body).await?;
+            note!("{}", body.describe());
+        }
         PolicyVerb::Evaluate { version } => {
             let body = Evaluate { version };
             let response: Activation = client.preview("/policies/evaluate", &body).await?;

@@ -34,6 +34,7 @@ use crate::plans::gates::Gate;
 use crate::plans::progress::Step;
 use crate::plans::spec::{Binary, Kind};
 use crate::plans::window::Window;
+use crate::releases::distribution::{DiscoveryPolicy, SharingPolicy};
 use crate::releases::repository::Versions;
 use crate::scopes::RollbackPreference;
 use crate::snapshots::Signed;
@@ -165,6 +166,10 @@ say!("{node} is labelled {}", labels.join(", "))
         window: Option<Window>,
         #[serde(default, skip_serializing_if = "BTreeSet::is_empty")] cohorts: BTreeSet<String>
     } about () => Some(describe_schedule(window.as_ref(), cohorts));
+    DiscoveryPolicyPublished { policy: DiscoveryPolicy }
+        about () => Some(policy.describe());
+    SharingPolicyPublished { policy: SharingPolicy }
+        about () => Some(policy.describe());
     Quarantined { version: String, sha256: Digest, why: String }
         about () => say!("release {version} was quarantined: {why}");
     QuarantineLifted { version: String, sha256: Digest }

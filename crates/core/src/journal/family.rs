@@ -45,6 +45,8 @@ impl Family {
             | Fact::QuarantineLifted { .. } => Self::ReleaseDistribution,
             Fact::RepositoryTrusted { .. }
             | Fact::RollsScheduled { .. }
+            | Fact::DiscoveryPolicyPublished { .. }
+            | Fact::SharingPolicyPublished { .. }
             | Fact::SettingsChanged { .. }
             | Fact::RollsHeld { .. }
             | Fact::HoldReleased { .. }

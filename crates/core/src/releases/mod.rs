@@ -10,6 +10,7 @@
 pub mod attestation_policy;
 pub mod builders;
 pub mod certificate;
+pub mod distribution;
 pub mod enclave;
 pub mod expiry;
 pub mod manifest;

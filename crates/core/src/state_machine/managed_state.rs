@@ -16,6 +16,7 @@ use crate::base::digest::Digest;
 use crate::base::ids::NodeName;
 use crate::base::version;
 use crate::plans::hold::Hold;
+use crate::releases::distribution::Distribution;
 
 /// The row kinds (key prefixes) of the operator-managed tables.
 const MANAGED_KINDS: [&str; 6] = [
@@ -41,6 +42,8 @@ struct Settings {
     /// The labels of each node that has any.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     labels: BTreeMap<NodeName, BTreeMap<NodeName, NodeName>>,
+    #[serde(default, skip_serializing_if = "Distribution::is_default")]
+    distribution: Distribution,
 }
 
 /// Returns the operator-managed state as encoded key-value rows.
@@ -52,6 +55,7 @@ pub fn rows(state: &State) -> Result<Vec<Stored>, RowError> {
         version: state.head.version,
         next_plan: state.head.plans_created,
         cache_floor: state.head.cache_floor,
+        distribution: state.head.distribution,
     };
     // Members at cluster version 1 leave these out of the digest.
     if state.head.version >= version::Cluster::SECOND {
@@ -100,6 +104,9 @@ pub fn import(state: &mut State, rows: &[Stored]) -> Result<(), RowError> {
     }
     state.head.plans_created = state.head.plans_created.max(settings.next_plan);
     state.head.cache_floor = state.head.cache_floor.max(settings.cache_floor);
+    if state.head.version >= version::Cluster::THIRD && !settings.distribution.is_default() {
+        state.head.distribution = settings.distribution;
+    }
     state.head.holds.extend(settings.holds);
     for (name, labels) in settings.labels {
         match state.node_mut(&name) {

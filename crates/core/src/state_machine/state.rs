@@ -28,6 +28,7 @@ use crate::fleet::node::Node;
 use crate::plans::hold::Hold;
 use crate::plans::plan::{Plan, Status};
 use crate::plans::spec::UploadedRelease;
+use crate::releases::distribution::Distribution;
 use crate::releases::quarantine::Quarantine;
 use crate::releases::repository::Repository;
 use crate::scopes::Scope;
@@ -140,6 +141,9 @@ pub struct ClusterMeta {
     /// The labels from a restored backup, by node, until that node joins.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub restored_labels: BTreeMap<NodeName, BTreeMap<NodeName, NodeName>>,
+    /// The discovery and sharing policies. From cluster version 3.
+    #[serde(default, skip_serializing_if = "Distribution::is_default")]
+    pub distribution: Distribution,
     /// The applied index at which this member migrated from stored format 1. It differs between
     /// members, and the leader's checkpoint clears it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

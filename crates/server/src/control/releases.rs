@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::state_machine::commands::UpdateMetadata;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -15,16 +16,19 @@ use super::service::{MetadataSource, RepositoryService as _, StateService as _};
 /// updated.
 const ACTIVE_PLAN_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Polls the repository until `stop` changes. `interval` applies while no plan is active.
+/// Polls the repository until `stop` changes. While no plan is active, the discovery policy and
+/// this host's own `host_interval` determine how often.
 pub async fn watch(
     service: Arc<MemberService>,
-    interval: Duration,
+    host_interval: Option<Millis>,
     mut stop: watch::Receiver<bool>,
 ) {
     // An error is logged only if it differs from the previous one.
     let mut last_error = None;
     let mut last_poll = Instant::now();
     loop {
+        let policy = service.replica().state().head.distribution.discovery;
+        let interval = policy.interval_for(host_interval).as_duration();
         tokio::select! {
             _ = stop.changed() => return,
             () = sleep(interval.min(ACTIVE_PLAN_INTERVAL)) => {}

@@ -9,7 +9,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aegis_updates_core::access::secret::JoinTicket;
-use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::version::Supported;
 use aegis_updates_core::state_machine::commands::{
     Command, FormCluster, RecoverCluster, UpdateAddresses,
@@ -63,9 +62,6 @@ const FATAL_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 const STARTUP_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long in-flight requests have to finish during shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often the release repository is polled by default, which bounds the time to notice a
-/// revocation.
-const DEFAULT_REPOSITORY_POLL_INTERVAL: Millis = Millis::seconds(300);
 
 /// Startup options that are not part of the configuration.
 #[derive(Debug, Clone)]
@@ -391,13 +387,9 @@ fn spawn_background_tasks(
         local_host::probe(adapter.clone()),
         stop_receiver.clone(),
     ));
-    let poll_interval = config
-        .origins
-        .look_every
-        .unwrap_or(DEFAULT_REPOSITORY_POLL_INTERVAL);
     background_tasks.spawn(releases::watch(
         control.member_service.clone(),
-        poll_interval.as_duration(),
+        config.origins.look_every,
         stop_receiver.clone(),
     ));
     background_tasks.spawn(snapshots::run_approvals(

@@ -120,6 +120,8 @@ const fn is_fenced(fact: &Fact) -> bool {
             | Fact::ScopeDropped { .. }
             | Fact::PlanApproved { .. }
             | Fact::RollsScheduled { .. }
+            | Fact::DiscoveryPolicyPublished { .. }
+            | Fact::SharingPolicyPublished { .. }
             | Fact::RepositoryTrusted { .. }
             | Fact::RecordsRestored { .. }
     )

@@ -36,8 +36,8 @@ use self::plan::{
     roll_back_plan,
 };
 use self::release::{
-    lift_quarantine, quarantine_release, record_upload, roll_back_revoked, roll_newest,
-    schedule_rolls, trust_repository, update_metadata,
+    lift_quarantine, publish_policy, quarantine_release, record_upload, roll_back_revoked,
+    roll_newest, schedule_rolls, trust_repository, update_metadata,
 };
 use self::snapshot::{
     abort_snapshot, approve_snapshot, propose_snapshot, prune_journal, record_backup, restore_state,
@@ -206,6 +206,7 @@ commands! {
     record_quorum_loss::RecordQuorumLoss as "LoseQuorum",
     acknowledge_loss::AcknowledgeLoss,
     record_no_return::RecordNoReturn,
+    publish_policy::PublishPolicy,
 }
 
 impl Apply for Command {

@@ -8,6 +8,7 @@
 mod approvals;
 mod canary;
 mod data_loss;
+mod distribution;
 mod drain;
 mod edits;
 mod hard_fork;

@@ -188,7 +188,15 @@ impl MemberService {
     }
 
     pub async fn read_chunk(&self, sha256: Digest, offset: u64) -> Option<Piece> {
+        if !self.policy_allows_sharing() {
+            return None;
+        }
         self.local_host.read_chunk(sha256, offset).await
+    }
+
+    /// Returns whether the cluster allows sharing releases. The local host can still refuse.
+    fn policy_allows_sharing(&self) -> bool {
+        self.replica.state().head.distribution.sharing.enabled
     }
 
     /// Signs `statement` with this member's private key.

@@ -57,6 +57,8 @@ impl MemberService {
         preview.cautions.extend(data_warnings);
         preview.binary_path = checks.values().find_map(|check| check.binary_path.clone());
         let stored_bytes = checks.values().find_map(|check| check.stored_bytes);
+        // Without sharing, one host's copy is of no use to the others.
+        let stored_bytes = stored_bytes.filter(|_| self.policy_allows_sharing());
         // Report each problem once, with all the nodes that have it.
         let mut problems: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (name, check) in &checks {

@@ -1,11 +1,13 @@
-//! Routes for the cluster's activation policy, which decides when signed releases are installed
-//! ("rolled") automatically: in which maintenance window, and from which release cohorts.
+//! Routes for the cluster's release policies: how often it looks for releases (discovery), whether
+//! members serve them to each other (sharing), and when it rolls them automatically (activation).
 
 use aegis_updates_api::WriteOutcome;
-use aegis_updates_api::policies::{ActivationPolicy, Evaluate, PolicyResponse};
+use aegis_updates_api::policies::{
+    ActivationPolicy, DiscoveryPolicy, Evaluate, PolicyResponse, SharingPolicy,
+};
 use aegis_updates_api::releases::Activation;
 use aegis_updates_core::state_machine::approvals;
-use aegis_updates_core::state_machine::commands::ScheduleRolls;
+use aegis_updates_core::state_machine::commands::{PublishPolicy, ScheduleRolls};
 use aegis_updates_core::state_machine::refusal::Refusal;
 
 use super::releases;
@@ -16,8 +18,10 @@ use crate::http::error_kind::Kind;
 use crate::http::route::routes;
 
 routes! {
-    GET "/policies/activation/cluster" Viewer "Get the policy for allowed releases and automatic rolls" show;
+    GET "/policies/activation/cluster" Viewer "Get the discovery, sharing and activation policies" show;
     PUT "/policies/activation/cluster" Admin "Set the policy for automatic rolls" set;
+    PUT "/policies/discovery/cluster" Admin "Set how often the trusted repository is polled" set_discovery;
+    PUT "/policies/sharing/cluster" Admin "Set whether members serve releases to each other" set_sharing;
     POST "/policies/evaluate" Viewer "Check whether a release would be rolled automatically now, and list the reasons if not" evaluate;
 }
 
@@ -33,6 +37,8 @@ async fn show(call: Call) -> Result<PolicyResponse, Problem> {
     let cluster = state.head.cluster.as_ref();
     let url_allow = cluster.map(|cluster| cluster.settings.url_allow.clone());
     Ok(PolicyResponse {
+        discovery: state.head.distribution.discovery,
+        sharing: state.head.distribution.sharing,
         activation: activation.unwrap_or_default(),
         repository: repository.map(|repository| repository.url.clone()),
         approvals: approvals::required_count(state),
@@ -44,6 +50,17 @@ async fn show(call: Call) -> Result<PolicyResponse, Problem> {
 async fn set(call: Call, body: ActivationPolicy) -> Result<WriteOutcome, Problem> {
     let ActivationPolicy { window, cohorts } = body;
     Ok(call.submit(ScheduleRolls { window, cohorts }).await?.into())
+}
+
+async fn set_discovery(call: Call, body: DiscoveryPolicy) -> Result<WriteOutcome, Problem> {
+    if !body.is_valid() {
+        return Err(Kind::MalformedDuration.problem("the interval must be between 1s and 24h"));
+    }
+    Ok(call.submit(PublishPolicy::Discovery(body)).await?.into())
+}
+
+async fn set_sharing(call: Call, body: SharingPolicy) -> Result<WriteOutcome, Problem> {
+    Ok(call.submit(PublishPolicy::Sharing(body)).await?.into())
 }
 
 async fn evaluate(call: Call, body: Evaluate) -> Result<Activation, Problem> {

@@ -2,6 +2,7 @@
 //! rollbacks.
 
 pub mod lift_quarantine;
+pub mod publish_policy;
 pub mod quarantine_release;
 pub mod record_upload;
 pub mod roll_back_revoked;

@@ -30,10 +30,16 @@ impl ArtifactService for MemberService {
         sha256: Digest,
         upload: Upload,
     ) -> BoxFuture<'_, Result<Digest, String>> {
-        self.local_host.store_artifact(sha256, upload)
+        if self.policy_allows_sharing() {
+            return self.local_host.store_artifact(sha256, upload);
+        }
+        Box::pin(async move {
+            upload.discard_body().await;
+            Err("the sharing policy is off, so no other member could fetch an upload; roll from a URL, or have an administrator run `aegis-updates policy sharing on`".to_owned())
+        })
     }
 
     fn read_artifact_chunk(&self, sha256: Digest, offset: u64) -> BoxFuture<'_, Option<Piece>> {
-        self.local_host.read_chunk(sha256, offset)
+        Box::pin(self.read_chunk(sha256, offset))
     }
 }
