@@ -11,6 +11,7 @@
 
 mod evaluator;
 mod ota;
+mod rollout;
 
 use std::error::Error as StdError;
 use std::fmt;
@@ -21,12 +22,10 @@ use std::time::Duration;
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::cache::{CachedValue, Invalidate, PutCacheValue, path};
 use aegis_updates_api::client::Client;
-use aegis_updates_api::cluster::Cluster;
-use aegis_updates_api::plan::NodeStatus;
-use aegis_updates_api::plans::PlanResponse;
 use aegis_updates_api::snapshots::{
     ProposeSnapshot, Snapshot, SnapshotStatus, Snapshots, StateSnapshotResponse,
 };
+pub use aegis_updates_api::upgrades::UpgradeProgress;
 /// A SHA-256 digest, such as that of the cluster state.
 pub use aegis_updates_core::base::digest::Digest as Hash32;
 use aegis_updates_core::base::ids::SnapshotId;
@@ -37,6 +36,9 @@ pub use evaluator::{
 use futures_util::future::BoxFuture;
 pub use ota::{
     ActivationScope, InFlightIncompatibilityAction, OTAConfig, OtaManager, SessionCompatibilityPlan,
+};
+pub use rollout::{
+    CompatibilityClass, FailureClass, Residency, RollbackPreference, ScopeStatus, Transition,
 };
 use tokio::time::{Instant, sleep};
 
@@ -144,7 +146,7 @@ pub struct MaintenanceStatus {
 /// The progress of the cluster's active plans.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UpgradeStatus {
-    /// One entry for each plan that has started and not yet ended.
+    /// One entry for each plan that is active or needs approvals to start, oldest first.
     pub active_upgrades: Vec<ActiveUpgrade>,
 }
 
@@ -159,8 +161,8 @@ pub struct ActiveUpgrade {
     pub total_devices: usize,
     /// The number of nodes that must finish staging before the first is updated.
     ///
-    /// A plan waits for all of its nodes, except those that were skipped, have failed or need an
-    /// operator. Staging is complete when `ready_count` equals `threshold`.
+    /// A plan waits for all of its nodes, except those that were skipped or rolled back, have
+    /// failed or need an operator. Staging is complete when `ready_count` equals `threshold`.
     pub threshold: usize,
 }
 
@@ -405,25 +407,22 @@ impl MaintenanceService {
         Ok(self.client()?.get_linearizable(&path(key)).await?)
     }
 
-    /// Returns the staging progress of every active plan.
+    /// Returns the staging progress of every plan that is active or needs approvals to start.
+    /// [`Self::upgrade_progress`] also returns their IDs and approvals.
     ///
     /// # Errors
     ///
     /// Returns an error if the daemon cannot read the cluster state.
     pub async fn upgrade_status(&self) -> Result<UpgradeStatus, Error> {
-        let client = self.client()?;
-        let cluster: Cluster = client.get("/cluster").await?;
-        let mut active_upgrades = Vec::new();
-        for id in cluster.live_plans {
-            let PlanResponse { plan, .. } = client.get(&format!("/plans/{id}")).await?;
-            let (ready_count, threshold) = staging_progress(plan.node_statuses.values().copied());
-            active_upgrades.push(ActiveUpgrade {
-                version: plan.version.unwrap_or_default(),
-                ready_count,
-                total_devices: plan.nodes.len(),
-                threshold,
-            });
-        }
+        let upgrades = self.upgrade_progress().await?.into_iter();
+        let active_upgrades = upgrades
+            .map(|upgrade| ActiveUpgrade {
+                version: upgrade.version,
+                ready_count: upgrade.ready_count,
+                total_devices: upgrade.total_devices,
+                threshold: upgrade.threshold,
+            })
+            .collect();
         Ok(UpgradeStatus { active_upgrades })
     }
 
@@ -474,20 +473,6 @@ impl fmt::Debug for CacheConfig {
     }
 }
 
-/// Returns the number of nodes that have finished staging, and the number that must. The two are
-/// equal exactly when `Plan::all_staged` lets the leader update the first node.
-fn staging_progress(statuses: impl IntoIterator<Item = NodeStatus>) -> (usize, usize) {
-    let (mut ready, mut waiting) = (0, 0);
-    for status in statuses {
-        match status {
-            NodeStatus::Pending | NodeStatus::Staging => waiting += 1,
-            NodeStatus::Skipped | NodeStatus::Failed | NodeStatus::NeedsOperator => {}
-            _ => ready += 1,
-        }
-    }
-    (ready, ready + waiting)
-}
-
 /// Returns the digest of the current cluster state, which the API calls `records`.
 fn current_digest(response: &Snapshots) -> Result<Hash32, Error> {
     let unreadable = || {
@@ -534,18 +519,5 @@ impl CurrentState {
     /// Returns the digest of the cluster state, as the daemon computed it.
     pub const fn compute_digest(&self) -> Hash32 {
         self.digest
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::NodeStatus::{Failed, Pending, Skipped, Staged, Staging, Updated};
-    use super::staging_progress;
-
-    #[test]
-    fn threshold_counts_only_nodes_that_the_plan_waits_for() {
-        assert_eq!(staging_progress([Pending, Staging, Staged]), (1, 3));
-        assert_eq!(staging_progress([Skipped, Staging, Staged]), (1, 2));
-        assert_eq!(staging_progress([Skipped, Failed, Updated]), (1, 1));
     }
 }

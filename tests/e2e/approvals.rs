@@ -284,7 +284,7 @@ async fn plan_waits_for_last_approver() {
     assert_missing_approvals(&cluster, &["ben"]).await;
     let upgrade_status = run_cli(&cluster, "n1", &["upgrade", "status"]).await;
     assert!(
-        String::from_utf8_lossy(&upgrade_status.stdout).contains("Threshold: 2"),
+        String::from_utf8_lossy(&upgrade_status.stdout).contains("Approvals: 1/2"),
         "{upgrade_status:?}"
     );
     restart_leader(&mut cluster).await;

@@ -36,6 +36,7 @@ pub mod snapshots;
 pub mod summary;
 pub mod timestamp;
 pub mod tokens;
+pub mod upgrades;
 
 use aegis_updates_core::state_machine::state::Reply;
 use serde::{Deserialize, Serialize};

@@ -87,6 +87,8 @@ pub struct Plan {
     pub snapshot: Option<SnapshotId>,
     pub rollback_in_ms: Option<u64>,
     pub turned_for: Option<Class>,
+    /// The cause of the plan's rollback, otherwise a node's failure, otherwise its release's revocation.
+    pub failure: Option<Class>,
     /// For a drain, the time until the node automatically returns to rotation.
     pub returns_in_ms: Option<u64>,
     pub detail: Option<String>,
@@ -243,6 +245,7 @@ impl Plan {
             returns_in_ms: plan
                 .drain_expiry
                 .map(|until| until.run_ms.saturating_sub(state.run_ms())),
+            failure: crate::scopes::failure(state, plan),
             turned_for: plan.rollback.as_ref().map(|cause| cause.class),
             detail: plan.detail.clone(),
             cost: plan.cost,
@@ -258,16 +261,6 @@ impl Plan {
 }
 
 impl Plan {
-    /// Counts the nodes that are past staging: they have the release ready or already run it.
-    pub fn ready_count(&self) -> usize {
-        let is_waiting =
-            |status: &NodeStatus| matches!(status, NodeStatus::Pending | NodeStatus::Staging);
-        self.node_statuses
-            .values()
-            .filter(|status| !is_waiting(status))
-            .count()
-    }
-
     /// Returns true if this is a drain whose node is out of rotation and not yet due back. The plan
     /// stays active during the maintenance, so callers wait for this instead of for its end.
     pub fn is_drained(&self) -> bool {

@@ -24,6 +24,16 @@ use utoipa::ToSchema;
 
 use super::journal::Record;
 
+/// A group of nodes: those in `scope` and those in `nodes`, or every node if both are null.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SelectNodes {
+    /// The name of a scope.
+    pub scope: Option<NodeName>,
+    /// The names of nodes.
+    pub nodes: Option<Vec<String>>,
+}
+
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PutScopeRequest {
@@ -193,7 +203,7 @@ impl Scope {
 
 /// Returns the failure class of `plan`: the cause of its rollback, otherwise a node's failure,
 /// otherwise the revocation of its release.
-fn failure(state: &State, plan: &Plan) -> Option<Class> {
+pub(crate) fn failure(state: &State, plan: &Plan) -> Option<Class> {
     let node_failure = || {
         plan.nodes.values().find_map(|node| match node.status {
             Status::Failed { class, .. } | Status::NeedsOperator { class, .. } => Some(class),

@@ -4,6 +4,7 @@ use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::nodes::{Node, NodeVersion, Nodes, Versions};
 use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::Plans;
+use aegis_updates_api::upgrades::{UpgradeProgress, open_plans};
 use clap::Subcommand;
 use serde::Serialize;
 
@@ -78,6 +79,15 @@ struct VerboseStatus<'a> {
     plan: &'a Option<Plan>,
 }
 
+/// The JSON and YAML output of `upgrade status`.
+#[derive(Serialize)]
+struct UpgradeStatus<'a> {
+    active_upgrades: &'a [UpgradeProgress],
+    /// The full plans of the entries that install a release.
+    #[serde(flatten)]
+    updates: &'a Plans,
+}
+
 pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
     match verbs {
         Verbs::Status { verbose: true, .. } => print_verbose_status(session).await,
@@ -121,52 +131,45 @@ async fn print_verbose_status(session: &Session) -> CommandResult {
     Ok(Exit::Reached)
 }
 
-/// Runs `upgrade status`: prints how many nodes of each running update have the release ready.
+/// Runs `upgrade status`: prints the progress of each plan that is active or needs approvals.
 async fn upgrade_status(session: &Session) -> CommandResult {
-    let mut response: Plans = session.client.get("/plans").await?;
-    let is_unapproved =
-        |plan: &&Plan| plan.status == PlanStatus::Pending && plan.approvals_needed > 0;
-    let unapproved: Vec<Plan> = response
+    let mut response = open_plans(&session.client).await?;
+    let upgrades: Vec<_> = response
         .plans
         .iter()
-        .filter(is_unapproved)
-        .cloned()
+        .rev()
+        .map(UpgradeProgress::from)
         .collect();
-    // Keep the running updates. Only an update has a version.
-    response.plans.retain(|plan| {
-        plan.version.is_some() && plan.executed_at.is_some() && plan.ended_at.is_none()
-    });
+    response.plans.retain(|plan| plan.version.is_some());
+    let document = UpgradeStatus {
+        active_upgrades: &upgrades,
+        updates: &response,
+    };
     match session.globals.output {
-        Format::Table if response.plans.is_empty() && unapproved.is_empty() => {
-            note!("no update is in progress")
-        }
-        Format::Table => {
-            for plan in &unapproved {
-                let (version, approvals, threshold) = (
-                    output::cell(&plan.version),
-                    plan.approved_by.len(),
-                    plan.approvals_needed,
-                );
-                output::line(&format!(
-                    "Upgrade: version {version} ({}, not started)\n  Approvals: {approvals}\n  Threshold: {threshold}",
-                    plan.id
-                ));
-            }
-            for plan in &response.plans {
-                let (version, ready, total) = (
-                    output::cell(&plan.version),
-                    plan.ready_count(),
-                    plan.nodes.len(),
-                );
-                output::line(&format!(
-                    "Upgrade: version {version}\n  Ready devices: {ready}/{total}\n  Threshold: {total}"
-                ));
-            }
-        }
-        format => output::print_document(format, &response),
+        Format::Table if upgrades.is_empty() => note!("no update is in progress"),
+        Format::Table => upgrades.iter().for_each(print_upgrade),
+        format => output::print_document(format, &document),
     }
     output::warn_if_stale(response.stale_ms);
     Ok(Exit::Reached)
+}
+
+fn print_upgrade(upgrade: &UpgradeProgress) {
+    let plan = &upgrade.plan;
+    output::line(&match (upgrade.version.as_str(), upgrade.started) {
+        ("", true) => format!("Plan {plan}: no new version"),
+        ("", false) => format!("Plan {plan}: no new version (not started)"),
+        (version, true) => format!("Upgrade: version {version}"),
+        (version, false) => format!("Upgrade: version {version} ({plan}, not started)"),
+    });
+    output::line(&format!(
+        "  Ready devices: {}/{}\n  Threshold: {}",
+        upgrade.ready_count, upgrade.total_devices, upgrade.threshold
+    ));
+    if !upgrade.started {
+        let (given, needed) = (upgrade.approvals, upgrade.approvals_needed);
+        output::line(&format!("  Approvals: {given}/{needed}"));
+    }
 }
 
 async fn version(session: &Session) -> CommandResult {

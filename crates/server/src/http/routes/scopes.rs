@@ -5,17 +5,21 @@
 //! rollback routes infer the plan from the scope. If no single plan fits, they return `NoPlanMeant`
 //! (409).
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::member::StateRead;
 use aegis_updates_api::plans::{Approve, PlanWriteResponse};
-use aegis_updates_api::scopes::{Partitions, PutScopeRequest, Scope, ScopeResponse, Scopes};
+use aegis_updates_api::scopes::{
+    Partitions, PutScopeRequest, Scope, ScopeResponse, Scopes, SelectNodes,
+};
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::scopes;
 use aegis_updates_core::state_machine::commands;
 use aegis_updates_core::state_machine::commands::{DropScope, RollBackPlan};
 use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_core::state_machine::rollback_preference;
 use futures_util::TryStreamExt as _;
 
 use super::export::pages;
@@ -34,6 +38,7 @@ routes! {
     POST "/scopes/{scope}/approvals" Approver "Approve the scope's only pending update" approve;
     POST "/scopes/{scope}/rollback" Operator "Roll back the scope's latest update" rollback;
     GET "/scopes/{scope}/partitions" Viewer "List the hosts that were unreachable during the scope's latest update" partitions;
+    POST "/cluster/scope-status" Viewer "Get the status of any group of nodes, as if it were a scope" selection_status;
 }
 
 async fn list(call: Call) -> Result<Scopes, Problem> {
@@ -62,6 +67,31 @@ async fn read_scope(call: &Call) -> Result<(Scope, StateRead), Problem> {
 
 async fn show(call: Call) -> Result<ScopeResponse, Problem> {
     let (scope, StateRead { stale_ms, .. }) = read_scope(&call).await?;
+    Ok(ScopeResponse { scope, stale_ms })
+}
+
+async fn selection_status(call: Call, body: SelectNodes) -> Result<ScopeResponse, Problem> {
+    let StateRead {
+        state, stale_ms, ..
+    } = call.read().await?;
+    let mut nodes = BTreeSet::new();
+    if let Some(scope) = body.scope {
+        let stored_scope = state.scopes.get(&scope);
+        let stored_scope = stored_scope.ok_or(Refusal::UnknownScope { scope })?;
+        nodes.clone_from(&stored_scope.nodes);
+    } else if body.nodes.is_none() {
+        nodes.extend(state.nodes.keys().cloned());
+    }
+    for name in body.nodes.iter().flatten() {
+        nodes.insert(state.node(&node_name(name)?)?.name.clone());
+    }
+    let selection = scopes::Scope {
+        name: node_name("selection")?,
+        approvers: BTreeSet::new(),
+        rollback: rollback_preference::for_nodes(&state, |name| nodes.contains(name)),
+        nodes,
+    };
+    let scope = Scope::from_state(&selection, &state);
     Ok(ScopeResponse { scope, stale_ms })
 }
 
