@@ -115,7 +115,10 @@ async fn findings_come_before_the_first_drain() {
     assert_output(&scripted, 0, &[LOSS]);
     let progress = String::from_utf8_lossy(&scripted.stderr);
     let (before, _) = progress.split_once("Data on n3").unwrap();
-    assert!(!before.contains("draining"), "{progress}");
+    assert!(
+        progress.contains("draining") && !before.contains("draining"),
+        "{progress}"
+    );
 
     let again = run_cli(&cluster, "n1", &["roll", "1.1.0", "--yes", "--nodes", "n3"]).await;
     assert_output(&again, 0, &["nothing to do", "--url URL"]);

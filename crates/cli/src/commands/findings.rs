@@ -36,7 +36,11 @@ fn is_interactive(session: &Session) -> bool {
 /// Returns whether this plan can pause for a question after its rehearsal. Warns if only the
 /// cluster version prevents that.
 pub(super) async fn can_review(session: &Session, body: &CreatePlan) -> Result<bool, Failure> {
-    if !is_interactive(session) || body.kind != Kind::Update || body.skip_rehearsal {
+    if !is_interactive(session)
+        || body.kind != Kind::Update
+        || body.skip_rehearsal
+        || body.back_up_data
+    {
         return Ok(false);
     }
     let cluster: Cluster = session.client.get("/cluster").await?;
@@ -54,8 +58,7 @@ pub(super) fn take(plan: &Plan) -> Option<String> {
     let is_staging =
         |node: &PlanNode| matches!(node.status, NodeStatus::Pending | NodeStatus::Staging);
     let mut shown = SHOWN.lock().unwrap_or_else(PoisonError::into_inner);
-    if plan.ended_at.is_some() || plan.nodes.iter().any(is_staging) || shown.contains_key(&plan.id)
-    {
+    if plan.nodes.iter().any(is_staging) || shown.contains_key(&plan.id) {
         return None;
     }
     shown.insert(plan.id, plan.nodes.clone());
@@ -63,11 +66,11 @@ pub(super) fn take(plan: &Plan) -> Option<String> {
     (!lines.is_empty()).then(|| lines.join("\n"))
 }
 
-/// Prints the findings ahead of the first event that takes a node beyond staging.
+/// Prints the findings when the first node is granted, which precedes its drain.
 pub(super) async fn print_before(session: &Session, fact: &Fact) {
     let is_shown = |id: &PlanId| SHOWN.lock().is_ok_and(|shown| shown.contains_key(id));
     if let Fact::NodeStatus { plan: id, to, .. } = fact
-        && !matches!(to.as_str(), "Staging" | "Staged")
+        && to == "Granted"
         && !is_shown(id)
         && let Ok(plan) = fetch(session, &id.to_string()).await
         && let Some(text) = take(&plan)

@@ -34,7 +34,7 @@ pub struct MemoryState {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExportMode {
-    /// Only finds out what cannot be exported.
+    /// Only finds out what can and cannot be exported.
     Probe,
     Replace,
     /// Also keeps what only the existing export has, because that has not been imported.

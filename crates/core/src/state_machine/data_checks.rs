@@ -160,9 +160,8 @@ pub fn pause_for_review(
     if let Some(policy) = &mut state.plan_mut(plan.id)?.data {
         policy.review = Some(RehearsalReview::Settled);
     }
-    // Such a plan already declares that a rollback is impossible or discards later writes.
-    let is_declared = plan.is_irreversible() || plan.backs_up_data();
-    if review != Some(RehearsalReview::Due) || is_declared {
+    // The preview of an irreversible plan has already warned that there is no rollback.
+    if review != Some(RehearsalReview::Due) || plan.is_irreversible() {
         return Ok(());
     }
     transition_plan(state, context, plan.id, |plan| {

@@ -82,7 +82,17 @@ impl Session<'_> {
         let aegis = self.protector.adapter.as_aegis()?;
         let (secrets, left) = read_vault(aegis, mode).await?;
         if mode == ExportMode::Probe {
+            // The probe has read at most one secret.
+            let count = if secrets.0.is_empty() {
+                0
+            } else {
+                aegis.vault_status().await?.secret_count
+            };
             return Ok(Exported {
+                export: Export {
+                    secrets: count,
+                    has_settings: aegis.read_shield().await.is_ok_and(|it| !it.is_default()),
+                },
                 left,
                 ..Exported::default()
             });
