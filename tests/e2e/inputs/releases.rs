@@ -88,7 +88,10 @@ END
             r#"warning='any https:// URL.*cluster set --url-allow'
             fails says "$warning" au doctor --config $CONFIG; au cluster set --url-allow $WEB/,https://
             says "$warning" au doctor --config $CONFIG
-            says "$warning" preview 1.1.0 --url $WEB/z/database --sha256 $(sha z/database)"#,
+            says "$warning" preview 1.1.0 --url $WEB/z/database --sha256 $(sha z/database)
+            au cluster set --url-allow $WEB/,https://,upload://
+            says 'from upload:' preview 1.1.9 --file z/database
+            fails says "$warning" preview 1.1.9 --file z/database"#,
         ),
         (
             "database that shares the daemon's user",
