@@ -99,7 +99,7 @@ async fn drained_node_stays_out_of_rotation_across_reboot() {
     writeln!(log, "only n2 wrote \x1b[2J this").unwrap();
     let logs = run_cli(&cluster, "n1", &["node", "logs", "n2"]).await;
     let lines = String::from_utf8_lossy(&logs.stdout);
-    assert!(lines.contains("only n2 wrote  [2J this"), "{logs:?}");
+    assert!(lines.contains("only n2 wrote  this"), "{logs:?}");
 
     // `can-stop` also blocks while n2's daemon is stopped, as during a package upgrade. It may be
     // the leader.

@@ -65,7 +65,7 @@ pub enum Verdict {
     GoingBack,
     /// A condition needs an operator.
     Attention,
-    /// The leader has not yet received a report from every daemon, or the membership is changing.
+    /// A daemon has not reported yet, a node is returning to rotation, or the membership is changing.
     Starting,
     NoQuorum,
 }
@@ -233,9 +233,18 @@ fn verdict(state: &State, inputs: &SummaryInputs) -> Verdict {
             Kind::Drain => Verdict::Maintenance,
             Kind::Rollback => Verdict::GoingBack,
         },
+        None if returning_node(inputs).is_some() => Verdict::Starting,
         None if all_reachable && all_reported && !state.is_membership_settling() => Verdict::Ok,
         None => Verdict::Starting,
     }
+}
+
+/// Returns the wait of a healthy node that is not in rotation yet.
+fn returning_node(inputs: &SummaryInputs) -> Option<&Wait> {
+    inputs
+        .waits
+        .iter()
+        .find(|wait| wait.code == wait_reasons::OUT_OF_ROTATION)
 }
 
 /// Builds the one-line explanation of the verdict.
@@ -252,7 +261,11 @@ fn headline(
             format!("{reachable} of {count} daemons are reachable; the databases are not affected")
         }
         Verdict::Starting if reachable == count => {
-            "the cluster's membership is changing; check again in a few seconds".to_owned()
+            let why = returning_node(inputs)
+                .map_or("the cluster's membership is changing", |wait| {
+                    wait.detail.as_str()
+                });
+            format!("{why}; check again in a few seconds")
         }
         Verdict::Starting => {
             format!("{reachable} of {count} daemons have reported; check again in a few seconds")
@@ -594,8 +607,8 @@ impl NewestUpdate {
             to: wait_reasons::target_versions(plan),
             by: actor_name(&plan.creator).to_owned(),
             detail: taken_back_by
-                .and_then(|plan| plan.detail.clone())
-                .or_else(|| plan.detail.clone()),
+                .and_then(wait_reasons::plan_detail)
+                .or_else(|| wait_reasons::plan_detail(plan)),
             ended_ms_ago: taken_back_by
                 .filter(|_| !past_no_return)
                 .unwrap_or(plan)

@@ -23,6 +23,7 @@ use aegis_updates_cli::output::records;
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::{MemberId, PlanId};
 use aegis_updates_core::decision::attention::explain;
+use aegis_updates_core::decision::wait_reasons::out_of_rotation;
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::plans::spec::Spec;
@@ -433,4 +434,47 @@ fn repeated_rollback_finds_the_running_rollback() {
         (current_summary.rollback_plan(), rollback_node_count),
         (Some(PlanId(2)), Some(3))
     );
+}
+
+#[test]
+fn failure_is_printed_once_with_its_log_apart() {
+    let mut world = mixed();
+    let detail = "n3 failed: it crashed; last log lines: «first | second»; see above";
+    let leader = world.log.leader.unwrap();
+    let plans = &mut world.member_mut(leader).state.plans;
+    plans.get_mut(&PlanId(1)).unwrap().detail = Some(detail.to_owned());
+    let mut plan = ended(&world).unwrap();
+    plan.detail = Some(detail.to_owned());
+    let mut summary = summary(&world, true);
+    summary.headline += "; last log lines: «first | second»";
+    for lines in [
+        receipt(&plan, Some(&summary)),
+        screen(&summary, false),
+        reasons(&summary),
+    ] {
+        let text = lines.join("\n");
+        for part in ["it crashed; see above\n", "\n    │ first\n    │ second\n"] {
+            assert_eq!(format!("{text}\n").matches(part).count(), 1, "{text}");
+        }
+    }
+    let progress = render_watch_lines(&world);
+    assert_eq!(progress.matches("n3 failed").count(), 1, "{progress}");
+}
+
+#[test]
+fn status_is_not_ok_while_a_node_is_out_of_rotation() {
+    let world = completed();
+    let inputs = SummaryInputs {
+        cluster: "c".to_owned(),
+        hosts: BTreeMap::new(),
+        waits: vec![out_of_rotation(&"n2".parse().unwrap())],
+        has_leader: true,
+        peer_error: None,
+        wall_ms: 0,
+    };
+    let state_read = StateRead {
+        state: Arc::new(world.oracle.state.clone()),
+        stale_ms: None,
+    };
+    assert_eq!(Summary::new(&state_read, inputs).verdict, Verdict::Starting);
 }

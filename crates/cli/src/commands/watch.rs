@@ -16,6 +16,8 @@ use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{PlanResponse, PlanWriteResponse};
 use aegis_updates_api::summary::{Summary, Verdict};
 use aegis_updates_core::base::duration::format_duration;
+use aegis_updates_core::base::text::split_log;
+use aegis_updates_core::decision::wait_reasons::{OUT_OF_ROTATION, ROLLBACK_FAILED};
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::plans::spec::Kind;
@@ -42,6 +44,9 @@ const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
 const STREAM_TIMEOUT: Duration = Duration::from_secs(15);
 /// After this long without output, print what the plan is waiting for.
 const QUIET_INTERVAL: Duration = Duration::from_secs(30);
+/// How long to wait, and how often to ask, for the health samples after a plan ends.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
+const SETTLE_INTERVAL: Duration = Duration::from_millis(200);
 /// The command fails if no member responds for this long.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -117,11 +122,11 @@ async fn run(
         }
         outcome = follow(session, id, printer) => {
             let plan_response = outcome?;
+            let summary = settled_summary(session, &plan_response.plan).await;
             if json_events {
                 return Ok(Exit::of_plan(&plan_response.plan, expected));
             }
             if session.globals.output == Format::Table {
-                let summary = session.client.get::<Summary>("/summary").await.ok();
                 output::line(&receipt(&plan_response.plan, summary.as_ref()).join("\n"));
             } else {
                 plan::print_response(session, &plan_response);
@@ -282,9 +287,53 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     }
     if let Some(summary) = summary.filter(|summary| !is_healthy(summary)) {
         lines.push(String::new());
-        lines.extend(status::screen(summary, status::is_coloured()));
+        lines.extend(status::screen(&without_outcome(summary, plan), false));
     }
-    lines
+    status::keep_first_log(lines)
+}
+
+/// Returns the summary without the parts that repeat why `plan` failed.
+fn without_outcome(summary: &Summary, plan: &Plan) -> Summary {
+    let mut rest = summary.clone();
+    rest.not_begun = rest.not_begun.filter(|attempt| attempt.plan != plan.id);
+    if summary.verdict == Verdict::Attention && plan.detail.is_some() {
+        rest.newest_update = rest.newest_update.filter(|update| update.plan != plan.id);
+    }
+    for wait in rest
+        .waits
+        .iter_mut()
+        .filter(|wait| wait.code == ROLLBACK_FAILED)
+    {
+        if let Some((what, why)) = wait.detail.split_once(": ")
+            && plan
+                .detail
+                .as_ref()
+                .is_some_and(|detail| detail.contains(why))
+        {
+            let length = what.len();
+            wait.detail.truncate(length);
+        }
+    }
+    rest
+}
+
+/// Returns the summary to print after `plan` has stopped. A plan can end before the health sample
+/// that shows its last node back in rotation, so this waits briefly for that sample.
+async fn settled_summary(session: &Session, plan: &Plan) -> Option<Summary> {
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    let is_done = matches!(plan.status, PlanStatus::Completed | PlanStatus::RolledBack);
+    loop {
+        let summary: Summary = session.client.get("/summary").await.ok()?;
+        let is_behind = summary.waits.iter().any(|wait| {
+            let mut names = plan.nodes.iter().map(|node| node.node.as_str());
+            (wait.code == OUT_OF_ROTATION || (is_done && wait.code == "database_down"))
+                && names.any(|name| wait.subject.as_deref() == Some(name))
+        });
+        if !is_behind || plan.ended_at.is_none() || Instant::now() >= deadline {
+            return Some(summary);
+        }
+        sleep(SETTLE_INTERVAL).await;
+    }
 }
 
 /// Prints the plan's event stream until the plan stops running. Reconnects if the stream ends
@@ -330,10 +379,13 @@ async fn plan_response(session: &Session, id: &str) -> Result<PlanResponse, Erro
     session.client.get(&format!("/plans/{id}")).await
 }
 
-/// Formats a plan's journal records as progress lines, omitting consecutive duplicates.
+/// Formats a plan's journal records as progress lines, omitting consecutive duplicates. Quoted logs
+/// are left to the final report.
 #[derive(Default)]
 pub struct Teller {
     previous: Option<String>,
+    /// The last node failure that was printed. The plan's records repeat it.
+    failure: Option<String>,
 }
 
 impl Teller {
@@ -344,8 +396,12 @@ impl Teller {
         let description = fact
             .sentence()
             .filter(|text| self.previous.as_ref() != Some(text))?;
+        let line = records::brief_line(record, self.failure.as_deref());
+        if matches!(&fact, Fact::NodeStatus { to, .. } if to == "Failed") {
+            self.failure = Some(split_log(&description).0);
+        }
         self.previous = Some(description);
-        Some(records::line(record))
+        Some(line)
     }
 }
 

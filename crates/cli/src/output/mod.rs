@@ -6,6 +6,7 @@ pub mod report;
 pub mod term;
 
 use aegis_updates_api::Success;
+use aegis_updates_core::base::text::split_log;
 use comfy_table::{Table, presets};
 use serde::Serialize;
 use serde_json::Value;
@@ -63,7 +64,8 @@ fn table<T>(list: &[T], columns: &[Column<T>]) -> String {
     let mut table = borderless_table();
     table.set_header(columns.iter().map(|(heading, _)| *heading));
     for row in list {
-        let text = last_cell(row);
+        // A quoted log does not fit in a column.
+        let text = split_log(&last_cell(row)).0;
         let lines: Vec<_> = text
             .lines()
             .flat_map(|line| wrapped(line, last_width, ""))

@@ -2,6 +2,7 @@
 //! all their fields. Each record holds one fact (an audit event) and the actor that caused it.
 
 use aegis_updates_api::journal::{RawFact, Record};
+use aegis_updates_core::base::text::split_log;
 use aegis_updates_core::journal::record::actor_name;
 use comfy_table::{ContentArrangement, Table, presets};
 
@@ -34,6 +35,20 @@ pub fn lines(records: &[Record]) -> Vec<String> {
 /// Formats a single record, without a heading.
 pub fn line(record: &Record) -> String {
     format_line(record, DEFAULT_ACTOR_WIDTH)
+}
+
+/// Like `line`, but omits any quoted log, and `known_cause` if the record gives it as its reason.
+pub(crate) fn brief_line(record: &Record, known_cause: Option<&str>) -> String {
+    let mut text = split_log(&description(record)).0;
+    if let Some(cause) = known_cause {
+        text = text.replace(&format!(": {cause}"), "");
+    }
+    format_columns(
+        &time(record),
+        actor_name(&record.actor),
+        DEFAULT_ACTOR_WIDTH,
+        &text,
+    )
 }
 
 /// Prints a table of records with their positions and all their fields.
@@ -105,7 +120,15 @@ fn description(record: &Record) -> String {
     let local_text = record.fact.to_fact().and_then(|fact| fact.sentence());
     // `told` is the server's description of the fact.
     let text = local_text.or_else(|| record.told.clone());
-    let text = text.unwrap_or_else(|| fields(&record.fact));
+    let mut text = text.unwrap_or_else(|| fields(&record.fact));
+    // The failed node's record shows the log. Its plan and the quarantine only repeat it.
+    if record
+        .fact
+        .to_fact()
+        .is_some_and(|fact| fact.about().1.is_none())
+    {
+        text = split_log(&text).0;
+    }
     match &record.reason {
         Some(reason) if !text.contains(reason) => format!("{text} ({reason})"),
         _ => text,

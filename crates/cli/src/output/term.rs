@@ -10,6 +10,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::OnceLock;
 
 use aegis_updates_core::base::address::redact_urls;
+use aegis_updates_core::base::text::strip_escapes;
 
 use super::report;
 use crate::commands::status::{WIDTH, wrapped};
@@ -18,14 +19,14 @@ use crate::exit::Exit;
 /// The first error in writing to stdout.
 static WRITE_ERROR: OnceLock<String> = OnceLock::new();
 
-/// Replaces the characters that could control a terminal or reorder its text, and redacts the
-/// credentials in URLs.
+/// Removes escape sequences, replaces other characters that could control a terminal or reorder its
+/// text, and redacts the credentials in URLs.
 pub fn sanitize(text: &str) -> String {
     let is_unsafe = |c: char| {
         let is_bidi_control = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
         (c.is_control() && c != '\n' && c != '\t') || is_bidi_control
     };
-    redact_urls(text).replace(is_unsafe, " ")
+    redact_urls(&strip_escapes(text)).replace(is_unsafe, " ")
 }
 
 /// Prints one or more lines for humans to stdout.

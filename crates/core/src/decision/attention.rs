@@ -34,12 +34,12 @@ use crate::releases::quarantine::Quarantine;
 use crate::snapshots;
 use crate::state_machine::commands::plan::restore_backups;
 use crate::state_machine::commands::plan::restore_backups::failed_restore;
-use crate::state_machine::commands::plan::roll_back_plan::newest_update;
+use crate::state_machine::commands::plan::roll_back_plan::{newest_update, targets};
 use crate::state_machine::commands::release::{roll_back_revoked, roll_newest};
 use crate::state_machine::plan_start::check_no_conflict;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::State;
-use crate::state_machine::{approvals, hold_gates, no_return, preconditions};
+use crate::state_machine::{approvals, hold_gates, no_return, preconditions, restart};
 
 /// Returns everything that the cluster is waiting for or that needs an operator, most urgent first.
 pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
@@ -78,6 +78,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     waits.extend(revoked_release_waits(state, view));
     waits.extend(disputed_release_waits(state));
     waits.extend(mixed_versions_wait(state, view));
+    waits.extend(failed_rollback_wait(state, view));
     waits.extend(new_release_wait(state, view));
     waits.extend(settings_wait(state, view));
     waits.extend(observe_only_wait(state));
@@ -452,6 +453,34 @@ fn mixed_versions_wait(state: &State, view: &ClusterView) -> Option<Wait> {
     Some(wait)
 }
 
+/// Reports why the newest plan failed to roll back, while there is still something to roll back.
+fn failed_rollback_wait(state: &State, view: &ClusterView) -> Option<Wait> {
+    let plan = state
+        .plans
+        .values()
+        .rev()
+        .find(|plan| plan.executed_wall_ms.is_some())?;
+    let wait = wait_reasons::rollback_failed(plan)?;
+    let update = state.plans.get(&plan.rolls_back.unwrap_or(plan.id))?;
+    if state.active_plan().is_some() || targets(state, update).is_empty() {
+        return None;
+    }
+    // The same command would fail again, unless `add_rollback_flags` has flags to add.
+    let mut samples = view.hosts.values().filter_map(Host::fresh_sample);
+    let needs_flags = samples.any(|sample| {
+        let data = &sample.remarks.data;
+        data.rollback_needs_skip_rehearsal || !data.rollback_loses.is_empty()
+    });
+    Some(if needs_flags {
+        wait.help(
+            "to roll back anyway",
+            format!("aegis-updates rollback {}", update.id),
+        )
+    } else {
+        wait
+    })
+}
+
 /// Returns whether each scope runs one version, and so do the nodes outside all scopes. Such a
 /// difference is taken to be deliberate.
 fn is_by_scope(state: &State, running_digests: &BTreeMap<&NodeName, Digest>) -> bool {
@@ -553,15 +582,15 @@ fn version_of(state: &State, view: &ClusterView, digest: Digest) -> String {
     let samples = view.hosts.values().filter_map(Host::fresh_sample);
     let mut reported = samples.filter(|sample| sample.digest == Some(digest));
     let reported = reported.find_map(|sample| sample.version.clone());
-    let planned = || {
-        let releases = state
-            .plans
-            .values()
-            .filter_map(|plan| plan.release.as_ref());
-        let mut releases = releases.filter(|release| release.sha256 == digest);
-        releases.next().map(|release| release.version.to_string())
+    let recorded = || {
+        let databases = state.nodes.values().map(|node| &node.database);
+        let mut running = databases.filter(|database| database.digest == Some(digest));
+        running.find_map(|database| database.version.clone())
     };
-    reported.or_else(planned).unwrap_or_else(|| digest.short())
+    reported
+        .or_else(|| restart::version_of(state, digest))
+        .or_else(recorded)
+        .unwrap_or_else(|| digest.short())
 }
 
 /// Reports a release in the repository that is newer than what every node runs.

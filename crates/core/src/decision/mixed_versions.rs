@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::wait_reasons::Help;
+use super::wait_reasons::{Help, rollback_failed};
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
 use crate::base::ids::{NodeName, PlanId};
@@ -72,6 +72,11 @@ pub fn suggest(
         if candidate.0 == RemedyRank::FullRollback || (candidates.is_empty() && !is_superseded) {
             if has_failed_rollback(state, plan) {
                 candidate.0 = RemedyRank::FailedRollback;
+            }
+            let mut plans = state.plans.values().rev();
+            let attempt = plans.find(|other| other.rolls_back == Some(plan.id));
+            if rollback_failed(attempt.unwrap_or(*plan)).is_some() {
+                candidate.2.when = format!("to retry the failed rollback to {}", candidate.1);
             }
             candidates.push(candidate);
         }

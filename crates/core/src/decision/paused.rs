@@ -129,7 +129,8 @@ struct UnreachableNode {
 /// Builds the wait, choosing the suggestions that `obstacles` leave useful.
 fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
     let id = plan.id;
-    let why = plan.detail.as_deref().unwrap_or("an operator paused it");
+    let why = super::wait_reasons::plan_detail(plan);
+    let why = why.as_deref().unwrap_or("an operator paused it");
     let detail = format!("{} is paused: {why}", describe_plan(plan));
     let mut wait = Wait::needs_operator("paused", &id, detail);
     // For each unreachable node: skip it, start its daemon or remove it.

@@ -18,14 +18,20 @@ use crate::base::ids::{NodeName, PlanId};
 use crate::base::text::format_names;
 use crate::fleet::ca_rotation::Phase;
 use crate::plans::gates::BlockedGate;
-use crate::plans::plan::Plan;
-use crate::plans::progress::Step;
+use crate::plans::plan::{Plan, Status};
+use crate::plans::progress::{self, Step};
 use crate::plans::spec::Kind;
 use crate::plans::window::Window;
 use crate::policy::Reason;
 use crate::releases::quarantine::Quarantine;
 use crate::releases::repository::Dispute;
 use crate::state_machine::commands::release::roll_back_revoked::RollbackTiming;
+use crate::state_machine::stored_text::without_rollback_notice;
+
+/// The code of the wait for a healthy node that is not in rotation yet.
+pub const OUT_OF_ROTATION: &str = "out_of_balancer";
+/// The code of the wait that reports why the last rollback failed.
+pub const ROLLBACK_FAILED: &str = "rollback_failed";
 
 pub fn not_leading() -> Wait {
     let detail = "this member is not the leader, or was only just elected";
@@ -279,6 +285,34 @@ pub fn cancelling(plan: &Plan) -> Wait {
         )
 }
 
+/// Reports why the plan failed to roll back, if it did. The plan's own detail may only name the
+/// nodes, so a node's reason takes precedence.
+pub fn rollback_failed(plan: &Plan) -> Option<Wait> {
+    let is_rollback = plan.kind == Kind::Rollback;
+    if plan.status != Status::Failed || !(is_rollback || plan.rollback.is_some()) {
+        return None;
+    }
+    let id = plan.id;
+    let on_node = plan
+        .nodes
+        .iter()
+        .find_map(|(name, node)| match &node.status {
+            progress::Status::NeedsOperator { detail, .. } => {
+                Some(format!("the rollback ({id}) failed on {name}: {detail}"))
+            }
+            _ => None,
+        });
+    let overall = plan_detail(plan).filter(|_| is_rollback);
+    let detail =
+        on_node.or_else(|| overall.map(|why| format!("the rollback ({id}) failed: {why}")))?;
+    Some(Wait::new(
+        WaitKind::Offer,
+        ROLLBACK_FAILED,
+        Some(id.to_string()),
+        detail,
+    ))
+}
+
 pub fn needs_operator(node: &NodeName, why: &str) -> Wait {
     let detail = format!("{node} did not recover: {why}");
     Wait::transient("needs_operator", node, detail)
@@ -520,6 +554,15 @@ pub fn observe_only(nodes: &[&str]) -> Wait {
         "to allow plans to update them",
         format!("aegis-updates node arm {}", nodes.join(" ")),
     )
+}
+
+/// Returns the reason for the plan's status, without a rollback notice that no longer applies.
+pub fn plan_detail(plan: &Plan) -> Option<String> {
+    let detail = plan.detail.as_ref()?;
+    Some(match plan.rollback_notice_until_run_ms {
+        Some(_) => detail.clone(),
+        None => without_rollback_notice(detail),
+    })
 }
 
 /// Describes a plan, such as `the roll to 1.2.0`.

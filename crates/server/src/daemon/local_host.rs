@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::text::strip_escapes;
 use aegis_updates_core::data::copy::{CopyId, CopyInfo};
 use aegis_updates_core::plans::origins::{Origins, archive_digest};
 use aegis_updates_core::releases::repository::Repository;
@@ -242,6 +243,7 @@ impl LocalHost for DaemonHost {
             manager
                 .log_tail(lines)
                 .await
+                .map(|log| log.iter().map(|line| strip_escapes(line)).collect())
                 .map_err(|error| error.to_string())
         })
     }

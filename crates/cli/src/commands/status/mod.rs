@@ -10,6 +10,7 @@
 //! their names because they are part of the released library API.
 
 mod nodes;
+mod wrap;
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
@@ -19,8 +20,10 @@ use aegis_updates_api::plans::Explanation;
 use aegis_updates_api::summary::{NewestUpdate, Summary, Verdict};
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::text::format_names;
-use aegis_updates_core::decision::wait_reasons::{Help, Wait, WaitKind};
+use aegis_updates_core::decision::wait_reasons::{Help, ROLLBACK_FAILED, Wait, WaitKind};
 
+pub(crate) use self::wrap::keep_first_log;
+pub use self::wrap::wrapped;
 use super::compat;
 use crate::args::Format;
 use crate::exit::Exit;
@@ -114,7 +117,7 @@ pub fn is_coloured() -> bool {
 
 /// Renders the status screen: the verdict, the nodes, and then the waits with their remedies.
 pub fn screen(summary: &Summary, coloured: bool) -> Vec<String> {
-    let mut lines: Vec<String> = plain_screen(summary)
+    let mut lines: Vec<String> = keep_first_log(plain_screen(summary))
         .iter()
         .map(|line| term::sanitize(line))
         .collect();
@@ -160,7 +163,7 @@ fn plain_screen(summary: &Summary) -> Vec<String> {
     if (is_idle || summary.verdict == Verdict::Attention)
         && let Some(update) = &summary.newest_update
     {
-        lines.extend(last_update_lines(update, is_idle));
+        lines.extend(last_update_lines(update, &summary.waits, is_idle));
     }
     lines
 }
@@ -265,7 +268,7 @@ const fn word(verdict: Verdict) -> &'static str {
 
 /// Describes the outcome of the newest update. If the cluster is idle, adds the optional commands
 /// to roll it back or lift its quarantine.
-fn last_update_lines(update: &NewestUpdate, is_idle: bool) -> Vec<String> {
+fn last_update_lines(update: &NewestUpdate, waits: &[Wait], is_idle: bool) -> Vec<String> {
     let Some(ended_ms_ago) = update.ended_ms_ago else {
         return Vec::new();
     };
@@ -303,7 +306,8 @@ fn last_update_lines(update: &NewestUpdate, is_idle: bool) -> Vec<String> {
     if is_idle {
         lines.extend(let_in(update));
     }
-    if is_idle && !update.back.is_empty() {
+    let has_failed = waits.iter().any(|wait| wait.code == ROLLBACK_FAILED);
+    if is_idle && !has_failed && !update.back.is_empty() {
         // Include the plan's ID, because a later plan may have failed before it changed any node.
         lines.push(format!(
             "To roll back {to}:  aegis-updates rollback {}",
@@ -336,13 +340,17 @@ pub fn reasons(summary: &Summary) -> Vec<String> {
     lines.extend(rollback_reason(summary));
     let waits: Vec<&Wait> = summary.waits.iter().collect();
     lines.extend(render_waits(summary, &waits));
+    lines.extend(failed_attempt_lines(
+        summary,
+        summary.verdict == Verdict::Ok,
+    ));
     // The newest update may be the cause of a problem.
     if (is_idle || summary.verdict == Verdict::Attention)
         && let Some(update) = &summary.newest_update
     {
-        lines.extend(last_update_lines(update, is_idle));
+        lines.extend(last_update_lines(update, &summary.waits, is_idle));
     }
-    lines
+    keep_first_log(lines)
 }
 
 /// Returns the reason for the running rollback, if it is automatic or the operator gave one.
@@ -372,7 +380,7 @@ fn explain_plan(response: &Explanation) -> Vec<String> {
         lines.push(String::new());
         lines.extend(sentence(wait));
     }
-    lines
+    keep_first_log(lines)
 }
 
 /// Renders one wait: the condition, how long it has lasted, what happens next and when, and the
@@ -428,34 +436,4 @@ fn render_remedies(help: &[Help]) -> Vec<String> {
         }
     };
     help.iter().flat_map(line).collect()
-}
-
-/// Wraps text at spaces to `width` columns. Continuation lines start with `indent`.
-///
-/// Text in backticks is never split, so that a command can be copied.
-pub fn wrapped(text: &str, width: usize, indent: &str) -> Vec<String> {
-    let mut lines = vec![String::new()];
-    let mut length = 0;
-    let (mut is_quoted, has_pairs) = (false, text.matches('`').count().is_multiple_of(2));
-    let words = text.split(|character| {
-        is_quoted ^= has_pairs && character == '`';
-        character == ' ' && !is_quoted
-    });
-    for (number, word) in words.enumerate() {
-        let word_width = word.chars().count();
-        if number > 0 && length + 1 + word_width > width {
-            lines.push(indent.to_owned());
-            length = indent.len();
-        } else if number > 0 {
-            length += 1;
-            if let Some(line) = lines.last_mut() {
-                line.push(' ');
-            }
-        }
-        length += word_width;
-        if let Some(line) = lines.last_mut() {
-            line.push_str(word);
-        }
-    }
-    lines
 }

@@ -8,9 +8,11 @@
 use super::fixture::{Fixture, name};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
+use crate::base::failure::Class;
+use crate::base::version::Cluster;
 use crate::decision::attention::explain;
-use crate::decision::wait_reasons::{Wait, WaitKind};
-use crate::fleet::view::Liveness;
+use crate::decision::wait_reasons::{Wait, WaitKind, plan_detail};
+use crate::fleet::view::{Liveness, Sample};
 use crate::plans::plan::{Direction, Status};
 use crate::plans::progress::{self, Step};
 use crate::plans::spec::{Binary, Kind};
@@ -338,4 +340,80 @@ fn restart_is_suggested_for_a_drained_database_that_no_plan_holds() {
     };
     std::sync::Arc::make_mut(sample).drained = true;
     assert!(commands(&single_wait(&fixture)).contains(&"aegis-updates restart --nodes n2"));
+}
+
+#[test]
+fn mixed_versions_name_the_version_of_an_unreachable_node() {
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.plan().status = Status::Failed;
+    set_running(&mut fixture, 1, "1.1.0", b"new");
+    set_running(&mut fixture, 2, "1.1.0", b"new");
+    set_running(&mut fixture, 3, "1.0.0", b"old");
+    fixture.set_unreachable(3, 60_000);
+    let waits = explain_waits(&fixture);
+    assert!(
+        waits.iter().any(|wait| wait.detail.contains("1.0.0 on n3")),
+        "{waits:?}"
+    );
+}
+
+fn sample_of(fixture: &mut Fixture, number: u64) -> &mut Sample {
+    let Liveness::Recent { sample, .. } = &mut fixture.host(number).liveness else {
+        panic!("the host should have a recent sample");
+    };
+    std::sync::Arc::make_mut(sample)
+}
+
+#[test]
+fn failed_rollback_is_explained_and_not_offered_unchanged() {
+    let mut fixture = Fixture::with_nodes(3);
+    for number in 1..=3 {
+        set_running(&mut fixture, number, "1.1.0", b"new");
+    }
+    fixture.mark_updated(1..=3);
+    fixture.plan().status = Status::Completed;
+    let mut rollback = fixture.plan().clone();
+    rollback.rolls_back = Some(rollback.id);
+    rollback.id.0 += 1;
+    (rollback.kind, rollback.release) = (Kind::Rollback, None);
+    rollback.status = Status::Failed;
+    rollback.nodes.get_mut(&name(2)).unwrap().status = progress::Status::NeedsOperator {
+        class: Class::StagingFailed,
+        detail: "it would lose keys".to_owned(),
+    };
+    fixture.state.plans.insert(rollback);
+    let wait = single_wait(&fixture);
+    assert_eq!(
+        wait.detail,
+        "the rollback (p-2) failed on n2: it would lose keys"
+    );
+    assert!(wait.help.is_empty());
+    sample_of(&mut fixture, 2).remarks.data.rollback_loses = ["kv".to_owned()].into();
+    assert_eq!(
+        commands(&single_wait(&fixture)),
+        ["aegis-updates rollback p-1 --accept-loss kv"]
+    );
+    set_running(&mut fixture, 3, "1.0.0", b"old");
+    let mixed = &explain_waits(&fixture)[0];
+    assert!(
+        mixed
+            .help
+            .iter()
+            .any(|help| help.when.starts_with("to retry the failed rollback")),
+        "{mixed:?}"
+    );
+}
+
+#[test]
+fn rollback_notice_is_shown_only_while_it_runs() {
+    let mut fixture = Fixture::with_nodes(3);
+    for version in [Cluster::FIRST, Cluster::THIRD] {
+        fixture.state.head.version = version;
+        let notice = fixture.state.stored_text().rollback_notice("why");
+        let plan = fixture.plan();
+        (plan.detail, plan.rollback_notice_until_run_ms) = (Some(notice), Some(1));
+        assert_eq!(plan_detail(plan), plan.detail);
+        plan.rollback_notice_until_run_ms = None;
+        assert_eq!(plan_detail(plan).unwrap(), "quorum was lost (why)");
+    }
 }

@@ -1,5 +1,6 @@
 //! The body of an HTTP response or the output of a command, parsed for conditions.
 
+use aegis_updates_core::base::text::strip_escapes;
 use serde_json::{Map, Value};
 
 use super::condition::text_at;
@@ -69,7 +70,7 @@ fn parse_lines(text: &str) -> Value {
 
 /// Reduces `text` to one short line without control characters or `secrets`.
 pub(super) fn quote(text: &str, secrets: &[String]) -> String {
-    let mut text = text.to_owned();
+    let mut text = strip_escapes(text);
     for secret in secrets.iter().filter(|it| it.len() >= SECRET_MIN_LEN) {
         text = text.replace(secret.as_str(), "(hidden)");
     }
@@ -106,7 +107,7 @@ mod tests {
     #[test]
     fn quote_is_one_short_line_without_secrets() {
         assert_eq!(
-            quote("a\r\n\x1bb horse\n", &["horse".to_owned()]),
+            quote("a\r\n\x1b[0mb horse\n", &["horse".to_owned()]),
             "a b (hidden)"
         );
         assert_eq!(

@@ -150,7 +150,7 @@ async fn explain(call: Call) -> Result<Explanation, Problem> {
     let plan = state_read.state.plan(id)?;
     let waits = match &plan.status {
         Status::Pending => vec![attention::pending_plan_wait(&state_read.state, plan)],
-        status if status.is_final() => Vec::new(),
+        status if status.is_final() => Vec::from_iter(wait_reasons::rollback_failed(plan)),
         _ => {
             let mut waits = current_waits(&call, state_read.stale_ms.is_some()).await?;
             waits.retain(|wait| wait.plan.is_none_or(|plan| plan == id));
@@ -162,7 +162,7 @@ async fn explain(call: Call) -> Result<Explanation, Problem> {
     Ok(Explanation {
         plan: id,
         status: PlanStatus::from(&plan.status),
-        detail: plan.detail.clone(),
+        detail: wait_reasons::plan_detail(plan),
         waits: waits.map(|wait| ExplainedWait::new(wait, run_ms)).collect(),
         stale_ms: state_read.stale_ms,
     })

@@ -1,0 +1,58 @@
+//! Wraps messages for the terminal, and sets the logs that they quote apart.
+
+use aegis_updates_core::base::text::split_log;
+
+/// Starts each line of a quoted log.
+const LOG_MARGIN: &str = "│ ";
+
+/// Wraps text at spaces to `width` columns. Continuation lines start with `indent`. A log that the
+/// text quotes follows on lines of its own.
+///
+/// Text in backticks is never split, so that a command can be copied.
+pub fn wrapped(text: &str, width: usize, indent: &str) -> Vec<String> {
+    let (cause, log) = split_log(text);
+    let mut lines = wrap_words(&cause, width, indent);
+    let margin = format!("{indent}{LOG_MARGIN}");
+    // Log lines stay whole, so that they can be searched for.
+    lines.extend(log.iter().map(|line| format!("{margin}{line}")));
+    lines
+}
+
+/// Removes all logs but the first from a screen, on which several messages may report one failure.
+pub(crate) fn keep_first_log(mut lines: Vec<String>) -> Vec<String> {
+    let (mut has_started, mut has_ended) = (false, false);
+    lines.retain(|line| {
+        let is_log = line.trim_start().starts_with(LOG_MARGIN);
+        has_started |= is_log;
+        has_ended |= has_started && !is_log;
+        !(is_log && has_ended)
+    });
+    lines
+}
+
+fn wrap_words(text: &str, width: usize, indent: &str) -> Vec<String> {
+    let mut lines = vec![String::new()];
+    let mut length = 0;
+    let (mut is_quoted, has_pairs) = (false, text.matches('`').count().is_multiple_of(2));
+    let words = text.split(|character| {
+        is_quoted ^= has_pairs && character == '`';
+        character == ' ' && !is_quoted
+    });
+    for (number, word) in words.enumerate() {
+        let word_width = word.chars().count();
+        if number > 0 && length + 1 + word_width > width {
+            lines.push(indent.to_owned());
+            length = indent.len();
+        } else if number > 0 {
+            length += 1;
+            if let Some(line) = lines.last_mut() {
+                line.push(' ');
+            }
+        }
+        length += word_width;
+        if let Some(line) = lines.last_mut() {
+            line.push_str(word);
+        }
+    }
+    lines
+}
