@@ -476,15 +476,21 @@ fn restarted_version(node: &Node, state: &State) -> Option<String> {
 /// Returns the step that the active plan is running on the node, and how long it has run. Returns
 /// `None` if there is none or the host is unreachable.
 fn plan_activity(node: &Node, state: &State) -> Option<(&'static str, Option<u64>)> {
-    let progress = state.active_plan_of(&node.node)?.nodes.get(&node.node)?;
-    let step = match &progress.status {
-        progress::Status::Updating { step } | progress::Status::RollingBack { step } => *step,
-        progress::Status::Staging => Some(progress::Step::Staging),
+    let plan = state.active_plan_of(&node.node)?;
+    let progress = plan.nodes.get(&node.node)?;
+    let doing = match &progress.status {
+        progress::Status::Updating { step } | progress::Status::RollingBack { step } => {
+            wait_reasons::describe_step(*step)
+        }
+        progress::Status::Staging => wait_reasons::describe_staging(plan, node.remarks.rehearsing),
+        // A restart does not report that it is staging.
+        progress::Status::Pending if node.remarks.rehearsing => {
+            wait_reasons::describe_staging(plan, true)
+        }
         _ => return None,
     };
     let for_ms = state.run_ms().saturating_sub(progress.since_run_ms);
-    node.reachable
-        .then(|| (wait_reasons::describe_step(step), Some(for_ms)))
+    node.reachable.then_some((doing, Some(for_ms)))
 }
 
 /// Whether the plan has started on an unhealthy node but not yet disrupted it. From the drain

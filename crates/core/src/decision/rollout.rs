@@ -12,13 +12,14 @@ use super::wait_reasons::Wait;
 use crate::base::duration::Millis;
 use crate::base::ids::NodeName;
 use crate::base::limits::GRANT_AGE_MAX;
+use crate::base::text::split_log;
 use crate::decision::decide::Decision;
 use crate::decision::housekeeping::step_timeout;
 use crate::decision::paused::can_continue_without;
 use crate::decision::{gates, handoff, order};
 use crate::fleet::intent::{OthersHealthy, PermitKind};
 use crate::fleet::node::Node;
-use crate::fleet::view::{ClusterView, Host};
+use crate::fleet::view::{ClusterView, Host, Sample};
 use crate::plans::gates::BlockedGate;
 use crate::plans::plan::{self, Plan};
 use crate::plans::progress::{Progress, Status, Step};
@@ -34,10 +35,11 @@ pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
         match &progress.status {
             Status::Pending | Status::Staging => {
                 let for_ms = state.run_ms().saturating_sub(progress.since_run_ms);
-                waits.push(if is_reachable(view, name) {
-                    wait_reasons::staging(plan, name, for_ms)
-                } else {
-                    unreachable_wait(state, view, plan, name)
+                waits.push(match view.hosts.get(name).and_then(Host::fresh_sample) {
+                    Some(sample) => {
+                        wait_reasons::staging(plan, name, sample.remarks.rehearsing, for_ms)
+                    }
+                    None => unreachable_wait(state, view, plan, name),
                 });
             }
             Status::Updating { .. } => match renew_grant(state, view, plan, node) {
@@ -159,6 +161,31 @@ pub fn grant(view: &ClusterView, plan: &Plan, node: &Node, purpose: Purpose) -> 
 /// data at startup.
 const EXTENDED_VERIFY_MIN: Millis = Millis::seconds(600);
 
+/// Most databases respond within this time after they start.
+const TYPICAL_START: Millis = Millis::seconds(10);
+
+/// Returns why the database is unhealthy, unless that is normal `for_ms` into `step`. Every update
+/// stops the database, so only a crash or a slow step deserves a warning.
+fn unexpected_health_error(
+    sample: &Sample,
+    step: Option<Step>,
+    for_ms: u64,
+    timeout: Option<Millis>,
+) -> Option<&str> {
+    let error = sample.remarks.unhealthy_reason.as_deref()?;
+    // A host reports a new step at once, but its health only every second.
+    let is_outdated = sample.step.is_some() && sample.step < step;
+    let half_timeout_ms = timeout.map_or(u64::MAX, |timeout| timeout.0 / 2);
+    // A host quotes the log only after a crash.
+    let has_crashed = !split_log(error).1.is_empty();
+    let is_normal = match step {
+        Some(Step::Rejoining | Step::Soaking) => false,
+        Some(Step::Verifying) => !has_crashed && for_ms < half_timeout_ms.min(TYPICAL_START.0),
+        _ => for_ms < half_timeout_ms,
+    };
+    (!sample.healthy && !is_outdated && !is_normal).then_some(error)
+}
+
 /// Describes the wait for a host that is working on its node, including what happens if the
 /// database stays unhealthy.
 pub fn host_working_wait(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -> Wait {
@@ -194,14 +221,10 @@ pub fn host_working_wait(state: &State, view: &ClusterView, plan: &Plan, node: &
         return wait_reasons::host_check_failing(&node.name, problem);
     }
     // Otherwise report the current step.
-    let health_error = sample
-        .remarks
-        .unhealthy_reason
-        .as_deref()
-        .filter(|_| !sample.healthy);
     let for_ms = state.run_ms().saturating_sub(progress.since_run_ms);
-    let wait = wait_reasons::host_working(&node.name, step, health_error).since(for_ms);
     let timeout = step.and_then(|step| step_timeout(plan, node, step));
+    let health_error = unexpected_health_error(sample, step, for_ms, timeout);
+    let wait = wait_reasons::host_working(&node.name, step, health_error).since(for_ms);
     let Some(timeout) = timeout.filter(|_| health_error.is_some()) else {
         return wait;
     };

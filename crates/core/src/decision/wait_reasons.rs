@@ -84,15 +84,27 @@ pub fn new_settings(nodes: &[&str]) -> Wait {
     )
 }
 
-/// The node has been downloading the release for `for_ms`.
-pub fn staging(plan: &Plan, node: &NodeName, for_ms: u64) -> Wait {
+/// Describes the part of staging that a node is in. Only an update downloads a binary.
+pub fn describe_staging(plan: &Plan, is_rehearsing: bool) -> &'static str {
+    if is_rehearsing {
+        "rehearsing on a copy of the data"
+    } else if plan.is_update() {
+        "fetching the release"
+    } else {
+        "checking the binary"
+    }
+}
+
+/// The node has been staging for `for_ms`.
+pub fn staging(plan: &Plan, node: &NodeName, is_rehearsing: bool, for_ms: u64) -> Wait {
     /// Most downloads finish within this time.
     const TYPICAL_MS: u64 = 20_000;
-    let wait = Wait::transient("staging", node, format!("{node} is fetching the release"))
-        .then("the first update starts when every node has the release")
+    let detail = format!("{node} is {}", describe_staging(plan, is_rehearsing));
+    let wait = Wait::transient("staging", node, detail)
+        .then("the first update starts when every node is ready")
         .since(for_ms);
     let edit_command = format!("aegis-updates plan edit {} --url URL", plan.id);
-    if plan.is_update() && for_ms > TYPICAL_MS {
+    if plan.is_update() && !is_rehearsing && for_ms > TYPICAL_MS {
         wait.help("to fetch it from a faster mirror", edit_command)
     } else {
         wait

@@ -101,6 +101,8 @@ pub struct Remarks {
     pub problem: Option<String>,
     /// The result of the last update's rehearsal. Null after a rollback plan or a daemon restart.
     pub rehearsal: Option<String>,
+    /// Whether a rehearsal is running now.
+    pub rehearsing: bool,
     /// The version of the aegis-updates daemon.
     #[serde(rename = "updater")]
     pub daemon_version: Option<String>,

@@ -30,7 +30,7 @@ const BACKOFF_MAX: Millis = Millis(60_000);
 /// `Work::part` after the preflight checks.
 const PREFLIGHT_DONE: u8 = 1;
 /// `Work::part` after the binary is stored and verified.
-const FETCH_DONE: u8 = 2;
+pub(super) const FETCH_DONE: u8 = 2;
 
 /// Runs the next part of staging: the preflight checks, the download, then the rehearsal.
 pub(super) fn drive_staging(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {

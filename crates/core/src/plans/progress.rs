@@ -62,7 +62,7 @@ impl Step {
     /// Describes the step, to complete a sentence such as `db2 is restarting`.
     pub const fn description(self) -> &'static str {
         match self {
-            Self::Staging => "fetching the release",
+            Self::Staging => "preparing and checking the release",
             Self::Draining => "draining",
             Self::Drained => "drained",
             Self::Flushing => "flushing data to disk",

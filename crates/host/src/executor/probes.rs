@@ -200,6 +200,7 @@ impl Executor {
                     .or_else(|| self.hook_runner.problem(ledger.step()))
                     .or_else(|| switch.stale_poll_warning()),
                 rehearsal: self.protector.as_ref().and_then(Protector::last_rehearsal),
+                rehearsing: self.protector.is_some() && ledger.is_rehearsing(),
                 daemon_version: Some(env!("CARGO_PKG_VERSION").to_owned()),
                 data: self
                     .protector

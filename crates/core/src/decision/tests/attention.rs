@@ -94,6 +94,7 @@ fn explain_shows_health_error_and_rollback_deadline() {
     let mut fixture = in_step(Step::Verifying);
     fixture.set_unhealthy(2, 20_000);
     set_health_error(&mut fixture, 2, "it answered 503");
+    fixture.state.head.clock.run_ms = 20_000;
     let wait = single_wait(&fixture);
     assert!(wait.detail.ends_with("not healthy yet: it answered 503"));
     assert_eq!(
@@ -101,7 +102,7 @@ fn explain_shows_health_error_and_rollback_deadline() {
         Some("the node is rolled back to 1.0.0, unless it recovers first")
     );
     // The default verify deadline is 120 s.
-    assert_eq!(wait.left_ms, Some(120_000));
+    assert_eq!(wait.left_ms, Some(100_000));
     fixture.plan().strategy.on_node_failure = OnNodeFailure::Pause;
     let next = single_wait(&fixture).next.unwrap();
     assert!(
@@ -416,4 +417,39 @@ fn rollback_notice_is_shown_only_while_it_runs() {
         plan.rollback_notice_until_run_ms = None;
         assert_eq!(plan_detail(plan).unwrap(), "quorum was lost (why)");
     }
+}
+
+#[test]
+fn restart_raises_an_alarm_only_if_it_goes_wrong() {
+    let (down, crashed) = ("no process", "no process; last log lines: «panic»");
+    for (step, sampled_in, error, is_alarm) in [
+        (Step::Restarting, Step::Restarting, down, false),
+        (Step::Verifying, Step::Verifying, down, false),
+        (Step::Soaking, Step::Verifying, down, false),
+        (Step::Verifying, Step::Verifying, crashed, true),
+        (Step::Soaking, Step::Soaking, down, true),
+    ] {
+        let mut fixture = in_step(step);
+        fixture.set_unhealthy(2, 500);
+        set_health_error(&mut fixture, 2, error);
+        sample_of(&mut fixture, 2).step = Some(sampled_in);
+        let wait = single_wait(&fixture);
+        assert_eq!(
+            wait.detail.contains(down) || wait.next.is_some(),
+            is_alarm,
+            "{wait:?}"
+        );
+    }
+}
+
+#[test]
+fn rehearsal_is_not_called_a_download() {
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.progress(2).status = progress::Status::Staging;
+    assert_eq!(single_wait(&fixture).detail, "n2 is fetching the release");
+    sample_of(&mut fixture, 2).remarks.rehearsing = true;
+    assert_eq!(
+        single_wait(&fixture).detail,
+        "n2 is rehearsing on a copy of the data"
+    );
 }
