@@ -102,9 +102,12 @@ impl MaintenanceService {
         if plan.point_of_no_return.is_some() {
             return Ok(RollbackPreference::Manual);
         }
+        // A hard fork that paused halfway would leave the database down.
+        if plan.strategy.hard_fork {
+            return Ok(RollbackPreference::Automatic);
+        }
         // A plan's strategy includes the preference of its scopes only once it has started.
-        if plan.status == PlanStatus::Pending && plan.version.is_some() && !plan.strategy.hard_fork
-        {
+        if plan.status == PlanStatus::Pending && plan.version.is_some() {
             let nodes = plan.node_statuses.keys().map(ToString::to_string).collect();
             let scope = self.scope_status(&ActivationScope::Nodes(nodes)).await?;
             if let Some(preference) = scope.rollback_preference {

@@ -8,6 +8,7 @@ mod live_cluster;
 mod maintenance;
 mod offline;
 mod public_items;
+mod rollouts;
 
 use std::error::Error;
 
