@@ -17,6 +17,7 @@ use crate::access::replacement::Replacement;
 use crate::base::ids::{NodeName, PlanId};
 use crate::base::text::format_names;
 use crate::fleet::ca_rotation::Phase;
+use crate::journal::messages::without_rollback_notice;
 use crate::plans::gates::BlockedGate;
 use crate::plans::plan::{Plan, Status};
 use crate::plans::progress::{self, Step};
@@ -26,7 +27,6 @@ use crate::policy::Reason;
 use crate::releases::quarantine::Quarantine;
 use crate::releases::repository::Dispute;
 use crate::state_machine::commands::release::roll_back_revoked::RollbackTiming;
-use crate::state_machine::stored_text::without_rollback_notice;
 
 /// The code of the wait for a healthy node that is not in rotation yet.
 pub const OUT_OF_ROTATION: &str = "out_of_balancer";

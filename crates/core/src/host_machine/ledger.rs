@@ -294,19 +294,6 @@ impl Ledger {
         }
     }
 
-    /// Whether staging has reached its last part, the rehearsal.
-    pub fn is_rehearsing(&self) -> bool {
-        self.work.as_ref().is_some_and(|work| {
-            work.phase == Phase::At(Step::Staging)
-                && work.part == super::staging::FETCH_DONE
-                && work
-                    .intent
-                    .data
-                    .as_ref()
-                    .is_some_and(|it| !it.skip_rehearsal)
-        })
-    }
-
     /// Returns the binaries that may be started without a permit, most preferred first.
     ///
     /// The list prevents an unverified binary from being started. It omits the rollback target of

@@ -30,7 +30,16 @@ const BACKOFF_MAX: Millis = Millis(60_000);
 /// `Work::part` after the preflight checks.
 const PREFLIGHT_DONE: u8 = 1;
 /// `Work::part` after the binary is stored and verified.
-pub(super) const FETCH_DONE: u8 = 2;
+const FETCH_DONE: u8 = 2;
+
+impl super::Ledger {
+    /// Whether staging has reached its last part, the rehearsal.
+    pub fn is_rehearsing(&self) -> bool {
+        let work = self.work.as_ref().filter(|work| work.part == FETCH_DONE);
+        let policy = work.and_then(|work| work.intent.data_policy.as_ref());
+        self.step() == Some(Step::Staging) && policy.is_some_and(|it| !it.skip_rehearsal)
+    }
+}
 
 /// Runs the next part of staging: the preflight checks, the download, then the rehearsal.
 pub(super) fn drive_staging(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {

@@ -43,7 +43,9 @@ pub fn status_verb<'a>(from: &str, to: &'a str) -> &'a str {
 
 /// Formats an optional detail as a suffix that starts with a colon.
 pub fn detail_suffix(detail: &Option<String>) -> String {
-    let detail = detail.as_ref().map(|detail| format!(": {detail}"));
+    let detail = detail
+        .as_ref()
+        .map(|detail| format!(": {}", without_rollback_notice(detail)));
     detail.unwrap_or_default()
 }
 
@@ -159,4 +161,15 @@ pub fn names(nodes: &[NodeName]) -> String {
         ..=3 => names.join(" and "),
         _ => format_names(&names),
     }
+}
+
+/// Removes the announcement in `StoredText::rollback_notice` from a message, for display after the
+/// notice period has ended.
+pub fn without_rollback_notice(message: &str) -> String {
+    message
+        .replace("; everything is taken back unless it is paused", "")
+        .replace(
+            "; all nodes will be rolled back unless the plan is paused",
+            "",
+        )
 }

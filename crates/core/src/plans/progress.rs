@@ -66,7 +66,7 @@ impl Step {
             Self::Draining => "draining",
             Self::Drained => "drained",
             Self::Flushing => "flushing data to disk",
-            Self::BackingUp => "backing up the current binary",
+            Self::BackingUp => "saving what a rollback needs",
             Self::Swapping => "preparing to restart",
             Self::Restarting => "restarting",
             Self::Verifying => "being verified",

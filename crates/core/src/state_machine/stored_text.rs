@@ -216,14 +216,3 @@ impl StoredText {
         }
     }
 }
-
-/// Removes the announcement in `StoredText::rollback_notice` from a message, for display after the
-/// notice period has ended.
-pub fn without_rollback_notice(message: &str) -> String {
-    message
-        .replace("; everything is taken back unless it is paused", "")
-        .replace(
-            "; all nodes will be rolled back unless the plan is paused",
-            "",
-        )
-}

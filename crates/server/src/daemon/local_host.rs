@@ -243,7 +243,11 @@ impl LocalHost for DaemonHost {
             manager
                 .log_tail(lines)
                 .await
-                .map(|log| log.iter().map(|line| strip_escapes(line)).collect())
+                .map(|log| {
+                    log.iter()
+                        .map(|line| strip_escapes(line))
+                        .collect::<Vec<_>>()
+                })
                 .map_err(|error| error.to_string())
         })
     }

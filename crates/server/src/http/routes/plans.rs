@@ -150,7 +150,7 @@ async fn explain(call: Call) -> Result<Explanation, Problem> {
     let plan = state_read.state.plan(id)?;
     let waits = match &plan.status {
         Status::Pending => vec![attention::pending_plan_wait(&state_read.state, plan)],
-        status if status.is_final() => Vec::from_iter(wait_reasons::rollback_failed(plan)),
+        status if status.is_final() => Vec::new(),
         _ => {
             let mut waits = current_waits(&call, state_read.stale_ms.is_some()).await?;
             waits.retain(|wait| wait.plan.is_none_or(|plan| plan == id));
