@@ -109,6 +109,10 @@ pub fn quote_log(lines: &[String]) -> Option<String> {
     (!lines.is_empty()).then(|| format!("{LOG_START}{}{LOG_END}", lines.join(LOG_SEPARATOR)))
 }
 
+pub fn quotes_log(message: &str) -> bool {
+    message.contains(LOG_START)
+}
+
 /// Splits a message into its text without any quoted log, and the lines of the first log.
 pub fn split_log(message: &str) -> (String, Vec<&str>) {
     let (mut cause, mut log, mut rest) = (String::new(), Vec::new(), message);

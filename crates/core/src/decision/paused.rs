@@ -129,7 +129,7 @@ struct UnreachableNode {
 /// Builds the wait, choosing the suggestions that `obstacles` leave useful.
 fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
     let id = plan.id;
-    let why = super::wait_reasons::plan_detail(plan);
+    let why = wait_reasons::plan_detail(plan);
     let why = why.as_deref().unwrap_or("an operator paused it");
     let detail = format!("{} is paused: {why}", describe_plan(plan));
     let mut wait = Wait::needs_operator("paused", &id, detail);

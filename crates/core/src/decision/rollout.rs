@@ -12,7 +12,7 @@ use super::wait_reasons::Wait;
 use crate::base::duration::Millis;
 use crate::base::ids::NodeName;
 use crate::base::limits::GRANT_AGE_MAX;
-use crate::base::text::split_log;
+use crate::base::text::quotes_log;
 use crate::decision::decide::Decision;
 use crate::decision::housekeeping::step_timeout;
 use crate::decision::paused::can_continue_without;
@@ -177,7 +177,7 @@ fn unexpected_health_error(
     let is_outdated = sample.step.is_some() && sample.step < step;
     let half_timeout_ms = timeout.map_or(u64::MAX, |timeout| timeout.0 / 2);
     // A host quotes the log only after a crash.
-    let has_crashed = !split_log(error).1.is_empty();
+    let has_crashed = quotes_log(error);
     let is_normal = match step {
         Some(Step::Rejoining | Step::Soaking) => false,
         Some(Step::Verifying) => !has_crashed && for_ms < half_timeout_ms.min(TYPICAL_START.0),
@@ -256,7 +256,8 @@ pub fn host_working_wait(state: &State, view: &ClusterView, plan: &Plan, node: &
     };
     let wait = wait.then(next).within(left_ms);
     match step {
-        Some(Step::Verifying) => {
+        // More time does not help a database that crashes.
+        Some(Step::Verifying) if !health_error.is_some_and(quotes_log) => {
             let extended = Millis(timeout.0.saturating_mul(2).max(EXTENDED_VERIFY_MIN.0));
             let edit = format!("plan edit {} --verify-deadline {extended}", plan.id);
             wait.help("to extend the deadline", format!("aegis-updates {edit}"))

@@ -17,6 +17,7 @@ use super::ledger::{Phase, Work};
 use super::permits::PermitStatus;
 use super::{data_loss, drain, fallback, permits, probes, reports, revert, staging, swap, verify};
 use crate::base::failure::Class;
+use crate::base::text::quotes_log;
 use crate::fleet::intent::{Goal, Intent, PermitKind};
 use crate::fleet::observation::{IntentResult, Rejoin, Report};
 use crate::plans::progress::Step;
@@ -246,8 +247,9 @@ fn add_log_hint(context: &StepContext, class: Class, detail: String) -> String {
         .failure
         .clone()
         .filter(|_| class == Class::HealthGateFailed);
-    let hint =
-        (!manager.log_hint.is_empty()).then(|| format!("database log: {}", manager.log_hint));
+    let is_quoted = quotes_log(&detail) || cause.as_deref().is_some_and(quotes_log);
+    let hint = (!is_quoted && !manager.log_hint.is_empty())
+        .then(|| format!("database log: {}", manager.log_hint));
     let is_down = context
         .memory
         .probe

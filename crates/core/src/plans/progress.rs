@@ -66,7 +66,7 @@ impl Step {
             Self::Draining => "draining",
             Self::Drained => "drained",
             Self::Flushing => "flushing data to disk",
-            Self::BackingUp => "saving what a rollback needs",
+            Self::BackingUp => "backing up",
             Self::Swapping => "preparing to restart",
             Self::Restarting => "restarting",
             Self::Verifying => "being verified",

@@ -434,6 +434,7 @@ fn restart_raises_an_alarm_only_if_it_goes_wrong() {
         set_health_error(&mut fixture, 2, error);
         sample_of(&mut fixture, 2).step = Some(sampled_in);
         let wait = single_wait(&fixture);
+        assert!(wait.help.is_empty(), "{wait:?}");
         assert_eq!(
             wait.detail.contains(down) || wait.next.is_some(),
             is_alarm,
