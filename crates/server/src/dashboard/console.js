@@ -123,11 +123,12 @@ function reasons(plan) {
  */
 function rollbackEntries(plan, newest) {
   const versions = (binaryOf) =>
-    groupNodes(plan, (node) => [binaryOf(node)?.version]).map(([version, nodes]) => `${version} on ${nodes}`).join(", ");
+    groupNodes(plan, (node) => [binaryOf(node)?.version]).map(([version, nodes]) => `${version} on ${nodes}`).join("; ");
   if (plan.kind === "rollback") return [[plan.status === "Completed" ? "Returned to" : "Target", versions((node) => node.target)]];
   if (plan.kind !== "update" || plan.data_policy?.rehearse_only) return [];
   const update = newest?.plan === plan.id ? newest : null;
-  const previous = (applies) => versions((node) => (applies(node) ? node.rollback_target : null));
+  const isChanged = (node) => node.rollback_target?.digest !== node.target?.digest;
+  const previous = (applies) => versions((node) => (isChanged(node) && applies(node) ? node.rollback_target : null));
   const target = previous((node) => (plan.ended_at ? update?.back.includes(node.node) : node.status !== "RolledBack"));
   const outlook = target && [
     `Returns to ${target}${plan.ended_at ? `, in about ${formatDuration(update.back_takes_ms)}` : ""}.`,
@@ -231,7 +232,8 @@ function planLog(plan, records) {
   const described = records.filter((record) => record.told);
   const rows = described.slice(-PLAN_LOG_LINES).map(({ at, actor, reason, told: sentence }) => {
     // The plan's reason can be long, and is already shown above the timeline.
-    const text = plan.detail ? causeOf(sentence).replace(`: ${causeOf(plan.detail)}`, "") : causeOf(sentence);
+    const [entry, shown] = [sentence, plan.detail ?? ""].map(causeOf);
+    const text = entry === shown ? entry.split(": ")[0] : shown ? entry.replace(`: ${shown}`, "") : entry;
     const by = actor.startsWith("member") ? "" : ` (${person(actor)})`;
     const why = reason && !sentence.includes(reason) ? `: ${reason}` : "";
     return element("li", {}, element("time", { dateTime: at, title: at }, new Date(at).toLocaleTimeString()), span(text + by + why, ""));
@@ -261,7 +263,6 @@ async function planView(id, summary) {
       ["Duration", plan.took_ms == null ? null : formatDuration(plan.took_ms)],
       ...(plan.kind === "update" ? strategyEntries(plan.strategy, plan.nodes.length || Infinity) : []),
       ...rollbackEntries(plan, summary.newest_update),
-      ["Rehearsal", plan.data_policy?.skip_rehearsal ? "Skipped" : null],
       ["Accepted loss", [...new Set([plan.data_policy, plan.rollback_data_policy].flatMap((policy) => policy?.accept_loss ?? []))].join(", ")],
     ]),
     ...dataFindings(plan),

@@ -40,6 +40,7 @@ let awaited = "";
 let crowd = 1;
 // What is known of the plan whose steps are drawn.
 let drawn = { plan: null, cursor: null, records: [] };
+let unreachable = new Set();
 let members = { readAt: -Infinity, byName: new Map() };
 
 class Refused extends Error {
@@ -265,7 +266,14 @@ async function loadMembers({ nodes }) {
 /** @param {{labels: string[], zone: ?string}} node A `zone` label overrides the configured zone. */
 const zoneOf = ({ labels, zone }) => labels.find((label) => label.startsWith("zone="))?.slice("zone=".length) ?? zone;
 /** @type {(name: string) => boolean} */
-const isUnreachable = (name) => members.byName.get(name)?.reachable === false;
+const isUnreachable = (name) => unreachable.has(name);
+
+/** A new leader has no reports at first, so a missing first report counts only once the cluster waits for it. */
+function findUnreachable({ nodes, waits, verdict }) {
+  const isOverdue = (node) => node.doing !== "no report yet" || verdict === "no_quorum"
+    || waits.some((wait) => wait.code === "daemon_silent" && wait.subject === node.node);
+  return new Set(nodes.filter((node) => node.in_balancer == null && isOverdue(node)).map((node) => node.node));
+}
 
 function showNodes({ nodes, verdict }, steps, isRolling) {
   const common = mostCommonVersion(nodes);
@@ -279,7 +287,7 @@ function showNodes({ nodes, verdict }, steps, isRolling) {
     const balancer = node.in_balancer == null ? "" : node.in_balancer ? "in" : "out";
     const title = { in: "In rotation", out: "Out of rotation" }[balancer] ?? "Daemon unreachable";
     const member = members.byName.get(node.node);
-    const isLost = !balancer && verdict !== "starting";
+    const isLost = isUnreachable(node.node);
     const isLeader = member?.leads && !isLost && verdict !== "no_quorum";
     const row = element("tr", { className: isLost ? "unreachable" : /^(unhealthy|not serving)/.test(node.doing) ? "ill" : "" },
       element("td", {},
@@ -389,7 +397,7 @@ function showLast({ newest_update: update, not_begun: tried, verdict, progress }
 function showHeader({ verdict, headline, progress, beside, cluster, nodes, waits, stale_ms: stale }) {
   // A plan tolerates an unreachable host for a while before the verdict changes.
   const lost = ["updating", "restarting", "going_back"].includes(verdict)
-    ? nodes.filter((node) => node.in_balancer == null && !node.marked_down).map((node) => node.node) : [];
+    ? nodes.filter((node) => isUnreachable(node.node) && !node.marked_down).map((node) => node.node) : [];
   document.querySelector("header").className = lost.length ? "warn" : COLOURS[verdict] ?? "";
   document.title = `${WORDS[verdict]} · ${cluster}`;
   const [what, ...why] = verdict === "attention" ? causeOf(headline).split(": ") : [headline];
@@ -466,6 +474,7 @@ async function look() {
     if (error.status !== 503) throw error;
     return followed(undefined, false);
   });
+  unreachable = findUnreachable(summary);
   showHeader(summary);
   $("link").href = `#${live ?? ""}`;
   showWaits(summary);
