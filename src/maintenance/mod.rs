@@ -29,6 +29,7 @@ pub use aegis_updates_api::upgrades::UpgradeProgress;
 /// A SHA-256 digest, such as that of the cluster state.
 pub use aegis_updates_core::base::digest::Digest as Hash32;
 use aegis_updates_core::base::ids::SnapshotId;
+use aegis_updates_core::snapshots::SnapshotLimits;
 pub use evaluator::{
     ActivationCandidate, ActivationDecision, ActivationPolicy, ActivationReason, ActivationReport,
     Decision, OtaPolicyEvaluator, Reason, Window,
@@ -79,7 +80,11 @@ pub struct CacheConfig {
 /// Fetches the current value of a key from its owner, such as the database.
 pub type Source = Arc<dyn Fn(String) -> BoxFuture<'static, Result<Vec<u8>, Error>> + Send + Sync>;
 
-/// Client-side timeouts and limits for state snapshots. A timeout does not abort the snapshot.
+/// Timeouts and limits for the state snapshots that a service proposes.
+///
+/// The cluster aborts a proposal that exceeds a timeout, even if the caller has exited. Its own
+/// limits apply if they are lower: 5 minutes to start, 10 seconds for the approvals, and 10 pending
+/// snapshots. Below cluster version 3, a timeout ends only the caller's wait.
 #[derive(Debug, Clone, Copy)]
 pub struct SnapshotConfig {
     /// How long to wait for a proposed snapshot to activate the writer fence.
@@ -201,7 +206,8 @@ impl MaintenanceService {
     ///
     /// # Errors
     ///
-    /// Returns `too_many_snapshots` if [`SnapshotConfig::max_proposals`] snapshots are pending, or
+    /// Returns `too_many_snapshots` if [`SnapshotConfig::max_proposals`] snapshots are pending,
+    /// `snapshot_voters_unreachable` if fewer voters are reachable than must approve, or
     /// the daemon's error if `target_epoch` is not greater than all earlier snapshot epochs.
     pub async fn propose_snapshot(
         &self,
@@ -209,12 +215,15 @@ impl MaintenanceService {
         target_epoch: Epoch,
         state_digest: Hash32,
     ) -> Result<(), Error> {
+        let listing = self.snapshots().await?;
+        let limits = self.config.snapshot.limits();
         let body = ProposeSnapshot {
             epoch: Some(target_epoch.0),
             digest: Some(state_digest),
             databases: false,
+            limits: listing.accepts_limits.then_some(limits),
         };
-        let pending = self.snapshots().await?.pending;
+        let pending = listing.pending;
         if pending >= self.config.snapshot.max_proposals {
             let detail =
                 format!("too many state snapshots are pending ({pending}); wait for one to finish");
@@ -226,7 +235,7 @@ impl MaintenanceService {
         Ok(())
     }
 
-    /// Waits until a majority of the members have approved a state snapshot.
+    /// Waits until the required number of voters have approved a state snapshot.
     ///
     /// This method casts no vote. Each member approves automatically by reporting its own digest,
     /// so the snapshot commits whether or not this is called.
@@ -302,7 +311,7 @@ impl MaintenanceService {
         let to_proposal = |snapshot: &Snapshot| SnapshotProposal {
             proposal_id: snapshot.id.to_string(),
             target_epoch: Epoch(snapshot.epoch),
-            state_digest: snapshot.digest.unwrap_or(state_digest),
+            state_digest: snapshot.proposed_digest.unwrap_or(state_digest),
         };
         Ok(pending.map(to_proposal).collect())
     }
@@ -463,6 +472,17 @@ impl MaintenanceService {
                 return Err(Error::new("timeout", detail));
             }
             sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+impl SnapshotConfig {
+    fn limits(self) -> SnapshotLimits {
+        let millis = |timeout: Duration| u64::try_from(timeout.as_millis().max(1)).ok();
+        SnapshotLimits {
+            proposal_timeout_ms: millis(self.proposal_timeout),
+            approval_timeout_ms: millis(self.approval_timeout),
+            max_proposals: Some(self.max_proposals),
         }
     }
 }

@@ -48,8 +48,9 @@ pub use crate::safety_checks::{
     epoch_fenced, gate_needed, preview_outdated, way_back_needed, window_too_short,
 };
 pub use crate::state_snapshots::{
-    no_admin, no_records, not_exported, not_new, old_epoch, too_few_signatures, too_many_snapshots,
-    unknown_snapshot, writer_fenced,
+    no_admin, no_records, not_exported, not_new, old_epoch, snapshot_approvals_out_of_range,
+    snapshot_voters_unreachable, too_few_signatures, too_many_snapshots, unknown_snapshot,
+    writer_fenced,
 };
 
 const PREFIX: &str = "/api/v1/updates";

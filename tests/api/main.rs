@@ -158,6 +158,8 @@ refusals! {
         NoApproverToken 422 no_approver_token,
         OldEpoch 422 old_epoch,
         TooManySnapshots 422 too_many_snapshots,
+        SnapshotApprovalsOutOfRange 422 snapshot_approvals_out_of_range,
+        SnapshotVotersUnreachable 409 snapshot_voters_unreachable,
         NoRepository 409 no_repository,
         MetadataTooLarge 422 metadata_too_large,
         Quarantined 422 quarantined,

@@ -244,11 +244,7 @@ pub fn shared_state_commands() -> Vec<Command> {
     let mut commands = Vec::new();
     let snapshot = SnapshotId(1);
     commands.extend([
-        Command::ProposeSnapshot(ProposeSnapshot {
-            epoch: None,
-            expected: None,
-            databases: Default::default(),
-        }),
+        Command::ProposeSnapshot(ProposeSnapshot::default()),
         Command::ApproveSnapshot(ApproveSnapshot {
             snapshot,
             node: node_name(1),

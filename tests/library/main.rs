@@ -9,6 +9,7 @@ mod maintenance;
 mod offline;
 mod public_items;
 mod rollouts;
+mod snapshot_approvals;
 
 use std::error::Error;
 

@@ -247,7 +247,7 @@ impl Plan {
                 .map(|until| until.run_ms.saturating_sub(state.run_ms())),
             failure: crate::scopes::failure(state, plan),
             turned_for: plan.rollback.as_ref().map(|cause| cause.class),
-            detail: plan.detail.clone(),
+            detail: aegis_updates_core::decision::wait_reasons::plan_detail(plan),
             cost: plan.cost,
             took_ms: plan
                 .ended_wall_ms

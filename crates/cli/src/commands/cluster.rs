@@ -368,7 +368,7 @@ async fn rotate_ca(
     provided_ca: Option<(PathBuf, PathBuf)>,
 ) -> Result<(), Failure> {
     let read = |path: &Path| {
-        let text = std::fs::read_to_string(path);
+        let text = aegis_updates_host::files::read_pem(path);
         text.map_err(|error| Failure::usage(format!("failed to read {}: {error}", path.display())))
     };
     let provided_ca = provided_ca.map(|(certificate, key)| {

@@ -174,6 +174,7 @@ async fn requested_fields(session: &Session, id: &str) -> Result<BTreeMap<String
         snapshot: _,
         rollback_in_ms: _,
         turned_for: _,
+        failure: _,
         returns_in_ms: _,
         detail: _,
         cost: _,

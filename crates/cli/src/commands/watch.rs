@@ -28,7 +28,7 @@ use sse_stream::{Sse, SseByteStream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{drain, journal, plan, status};
+use super::{drain, findings, journal, plan, status};
 use crate::args::Format;
 use crate::exit::{Exit, Failure};
 use crate::output::records;
@@ -121,7 +121,12 @@ async fn run(
             Ok(Exit::StillRunning)
         }
         outcome = follow(session, id, printer) => {
-            let plan_response = outcome?;
+            let plan_response = findings::omit_shown(session, outcome?);
+            let is_table = !json_events && session.globals.output == Format::Table;
+            if is_table && findings::awaits_review(&plan_response.plan) {
+                findings::print_pause(&plan_response.plan);
+                return Ok(Exit::of_plan(&plan_response.plan, expected));
+            }
             let summary = settled_summary(session, &plan_response.plan).await;
             if json_events {
                 return Ok(Exit::of_plan(&plan_response.plan, expected));
@@ -190,6 +195,10 @@ async fn redraw(session: &Session, id: &str) -> Result<PlanResponse, Failure> {
                 if !is_running(&plan_response.plan) {
                     screen.clear();
                     return Ok(plan_response);
+                }
+                if let Some(text) = findings::take(&plan_response.plan) {
+                    screen.clear();
+                    remark(&text);
                 }
                 screen.draw(&status::screen(&summary, status::is_coloured()));
             }
@@ -518,6 +527,9 @@ impl EventPrinter {
         if let Some(line) = self.formatter.tell(&record).filter(|_| !self.json_lines) {
             remark(&line);
             self.quiet_since = None;
+        }
+        if !self.json_lines {
+            findings::print_before(session, &fact).await;
         }
         // Print an estimate after each updated node, and stop if the plan has paused or drained its
         // node for maintenance.

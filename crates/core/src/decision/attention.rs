@@ -513,11 +513,10 @@ fn backup_wait(snapshot: &snapshots::Snapshot) -> Option<Wait> {
         .then(|| Wait::new(WaitKind::Offer, "backing_up", None, detail).help("to abort it", abort))
 }
 
-/// Reports members whose state differed from the majority's in the newest committed state snapshot.
+/// Reports members whose state differed from the majority's when they were last compared.
 fn diverged_state_waits(state: &State) -> Vec<Wait> {
     let mut all_snapshots = state.snapshots.values().rev();
-    let newest = all_snapshots
-        .find(|snapshot| matches!(snapshot.status, snapshots::Status::Committed { .. }));
+    let newest = all_snapshots.find(|snapshot| snapshot.agreed_digest().is_some());
     let diverged = newest
         .into_iter()
         .flat_map(|snapshot| snapshot.diverged_members());

@@ -29,8 +29,7 @@ const PEER_QUERY_INTERVAL: Millis = Millis(500);
 const PEERS_TIMEOUT: Millis = Millis(2_000);
 /// How long to wait for any peer to list this node before relying on the node's own health.
 ///
-/// Aegis contacts its peers after two seconds and then every five. If authentication is enabled, it
-/// rejects its own peers and their lists stay empty.
+/// Aegis contacts its peers after two seconds and then every five.
 const PEER_LISTING_TIMEOUT: Millis = Millis(10_000);
 /// This many crashes fail verification immediately, without waiting for the timeout.
 const CRASHES_MAX: u64 = 3;

@@ -146,7 +146,8 @@ say!("{node} is labelled {}", labels.join(", "))
         release_source: Option<String>,
         voters_max: usize,
         #[serde(default)] approvals: usize,
-        #[serde(default)] snapshot_every: u64
+        #[serde(default)] snapshot_every: u64,
+        #[serde(default, skip_serializing_if = "Option::is_none")] snapshot_approvals: Option<usize>
     } about () => say!("cluster settings were changed");
     /// `root` is the digest of the pinned root.
     RepositoryTrusted { url: String, product: String, root: Digest }

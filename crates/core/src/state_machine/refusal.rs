@@ -314,6 +314,12 @@ refusals! {
     #[error("snapshot epoch {epoch} must be later than {newest}, which already has a state snapshot")]
     OldEpoch { epoch: u64, newest: u64 } = "old_epoch", Unprocessable, Client,
         "omit --epoch to use the next snapshot epoch";
+    #[error("too few voters are reachable for a state snapshot ({reachable} of the {needed} needed); no recent report from {}", format_list(.unreachable))]
+    SnapshotVotersUnreachable { needed: usize, reachable: usize, unreachable: Vec<NodeName> } = "snapshot_voters_unreachable", Conflict, Client,
+        "try again when those daemons are reachable, or have an administrator require only a majority with `aegis-updates cluster set --snapshot-approvals 0`";
+    #[error("the number of approvals for a state snapshot must be between {majority} (a majority) and {voters} (all voters), not {asked}")]
+    SnapshotApprovalsOutOfRange { asked: usize, majority: usize, voters: usize } = "snapshot_approvals_out_of_range", Unprocessable, Client,
+        "choose a number in that range, or 0 to always require a majority";
     #[error("too many pending state snapshots (the limit is {limit})")]
     TooManySnapshots { limit: usize } = "too_many_snapshots", Unprocessable, Client,
         "list them with `aegis-updates snapshot list`, and abort one with `aegis-updates snapshot abort ID`";

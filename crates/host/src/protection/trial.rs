@@ -33,7 +33,6 @@ use crate::supervisor::log;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const LOG_LINES: usize = 5;
-const LOG_LINE_CHARS: usize = 160;
 
 /// What each binary read, or how it failed.
 type Steps = Vec<Result<Reading, String>>;
@@ -393,27 +392,9 @@ async fn stop(child: &mut Child, limit: Millis) -> Result<(), String> {
 
 /// Appends the last lines of the log at `path` to an error message.
 fn append_log_tail(why: String, path: &Path) -> String {
-    let printable = |line: &String| {
-        // Drops colour codes: an escape character starts one and `m` ends it.
-        let mut parts = line.split('\u{1b}');
-        let first = parts.next().unwrap_or_default();
-        let rest = parts.map(|part| part.split_once('m').map_or(part, |(_, text)| text));
-        [first]
-            .into_iter()
-            .chain(rest)
-            .flat_map(str::chars)
-            .take(LOG_LINE_CHARS)
-            .collect::<String>()
-    };
     let lines = log::tail(path, LOG_LINES).unwrap_or_default();
-    let lines: Vec<_> = lines
-        .iter()
-        .filter(|line| !line.trim().is_empty())
-        .map(printable)
-        .collect();
-    if lines.is_empty() {
-        why
-    } else {
-        format!("{why}; its last log lines: {}", lines.join(" | "))
+    match aegis_updates_core::base::text::quote_log(&lines) {
+        Some(log) => format!("{why}; {log}"),
+        None => why,
     }
 }

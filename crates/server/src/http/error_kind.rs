@@ -86,7 +86,7 @@ kinds! {
     ArtifactRefused UNPROCESSABLE_ENTITY "artifact_refused"
         "fix the reported problem and retry",
     NoArtifact NOT_FOUND "no_artifact"
-        "try another member; a member does not serve binaries if `origins.shares` is false",
+        "try another member; a member does not serve binaries if `origins.shares` is false or the sharing policy is off",
     NoSuchRelease NOT_FOUND "no_such_release"
         "run `aegis-updates release list` to see the signed releases",
     BeyondTheEnd RANGE_NOT_SATISFIABLE "beyond_the_end"

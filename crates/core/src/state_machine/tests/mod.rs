@@ -32,6 +32,7 @@ mod reports;
 mod plan_validation;
 mod restart;
 
+mod snapshot_approvals;
 mod snapshots;
 
 mod scope_status;

@@ -177,7 +177,8 @@ fn cautions(
         ));
     }
     let settings = state.head.cluster.as_ref().map(|cluster| &cluster.settings);
-    if release.is_some() && state.repositories.is_empty() {
+    let is_downloaded = release.is_some_and(|release| !release.url.starts_with("upload:"));
+    if is_downloaded && state.repositories.is_empty() {
         cautions.extend(
             settings
                 .and_then(|it| origins::unrestricted_warning(&it.url_allow))
