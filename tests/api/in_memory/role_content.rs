@@ -57,6 +57,7 @@ fn documented_roles(route: &Route) -> &'static [Role] {
     match (route.is_write(), segments.as_slice()) {
         (false, ["cache", _] | ["journal" | "whoami"]) => CACHE_READERS,
         (true, ["cache", _]) => &[Admin, Operator, Cache],
+        (true, ["cluster", "scope-status"]) => VIEWERS,
         (true, [.., "approvals"]) => &[Admin, Approver],
         (true, ["session"] | ["plans", "preview"] | ["policies", "evaluate"] | ["admins", _]) => {
             VIEWERS

@@ -119,7 +119,7 @@ async fn idle_follower_accepts_tokens_during_a_short_outage() {
     let server = follower_with_plan().await;
     assert!(keep_confirmed(server.api.clone()).now_or_never().is_none());
     server.service.set_unavailable(Unavailable::NoLeader);
-    for path in ["/journal?consistency=local", "/plans/p-1/events"] {
+    for path in ["/scopes?consistency=local", "/plans/p-1/events"] {
         let frame = open(&server, path).await.frame().await;
         assert!(matches!(frame, Some(Ok(_))), "{path}");
     }
