@@ -272,7 +272,7 @@ async fn rollback_detects_a_change_that_keeps_the_count() {
     assert_output(
         &accepted,
         0,
-        &["Data on n2: accepted loss of changes to documents"],
+        &["Data on n2:", "- accepted loss of changes to documents"],
     );
     assert_eq!(read_documents(&cluster), [DOCUMENTS; 3]);
     // The discarded data is kept as the next copy, which an operator can bring back or delete.

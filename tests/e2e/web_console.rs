@@ -129,12 +129,12 @@ async fn console_shows_a_failure_findings_and_a_dead_host() {
     }
     browser.wait_for_text("Database log").await;
     browser.evaluate(ADD_FINDINGS).await;
-    follow_link(&browser, "#p-1", "On n2: single finding").await;
+    follow_link(&browser, "#p-1", "Data on n2").await;
     let details = read_text(&browser, "#detail").await;
     for once in ["shared finding", "Database log", "Rolled back to\n1.0.0"] {
         assert_eq!(details.matches(once).count(), 1, "{once}: {details}");
     }
-    assert!(details.contains("On all 3 nodes: shared"), "{details}");
+    assert!(details.contains("Data on all 3 nodes\nshared"), "{details}");
     assert!(!details.contains("last log lines"), "{details}");
     browser.screenshot("failed-plan").await;
 

@@ -238,7 +238,7 @@ async fn cluster_with_users_is_checked_and_needs_no_listener() {
         aegis.roll(&[]),
         leaks::assert_export_is_found(&aegis.cluster)
     );
-    assert_output(&rolled, 0, &["will carry", CARRIED, WILL_CONVERT]);
+    assert_output(&rolled, 0, &["to carry across", CARRIED, WILL_CONVERT]);
     for standing in ["replicates nothing", "login sessions"] {
         assert!(!format!("{rolled:?}").contains(standing), "{rolled:?}");
     }

@@ -90,12 +90,21 @@ pub fn notes(plan: &Plan) -> Vec<String> {
                 .push(node.node.as_str());
         }
     }
-    let format_note = |(note, nodes): (&&str, &Vec<&str>)| {
-        wrapped(
-            &format!("Data on {}: {note}", format_names(nodes)),
-            WIDTH,
-            "    ",
-        )
-    };
-    nodes_by_note.iter().flat_map(format_note).collect()
+    // Keep the order in which the hosts reported them.
+    let reported = plan.nodes.iter().flat_map(|node| &node.data_notes);
+    let mut groups: BTreeMap<Vec<&str>, Vec<&str>> = BTreeMap::new();
+    for note in reported {
+        if let Some(nodes) = nodes_by_note.remove(note.as_str()) {
+            groups.entry(nodes).or_default().push(note);
+        }
+    }
+    let mut lines = Vec::new();
+    for (nodes, notes) in groups {
+        lines.push(format!("Data on {}:", format_names(&nodes)));
+        for note in notes {
+            let item = wrapped(&format!("- {note}"), WIDTH - 2, "  ");
+            lines.extend(item.into_iter().map(|line| format!("  {line}")));
+        }
+    }
+    lines
 }

@@ -327,7 +327,7 @@ impl fmt::Display for Finding {
             ),
             Self::WillCarry(export) => write!(
                 f,
-                "will carry {} across the restart",
+                "found {} to carry across the restart",
                 describe_export(*export)
             ),
             Self::Carried(export) => {

@@ -91,9 +91,11 @@ function groupNodes({ nodes }, textsOf) {
 
 /** @param {Plan} plan */
 function dataFindings(plan) {
-  const rows = groupNodes(plan, (node) => node.data_notes)
-    .map(([note, nodes]) => element("li", {}, element("b", {}, `On ${nodes}: `), ...withCode(note)));
-  return rows.length ? [element("h3", {}, "Data findings"), element("ul", { className: "findings" }, ...rows)] : [];
+  const findings = groupNodes(plan, (node) => node.data_notes);
+  return [...new Set(findings.map(([, nodes]) => nodes))].flatMap((group) => {
+    const rows = findings.filter(([, nodes]) => nodes === group).map(([note]) => element("li", {}, ...withCode(note)));
+    return [element("h3", {}, `Data on ${group}`), element("ul", { className: "findings" }, ...rows)];
+  });
 }
 
 /**
