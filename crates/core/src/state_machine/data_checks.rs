@@ -58,7 +58,10 @@ pub fn record(
         let excess = progress.data_notes.len().saturating_sub(NOTES_MAX);
         progress.data_notes.drain(..excess);
         if pause
-            && progress.status == progress::Status::Staging
+            && matches!(
+                progress.status,
+                progress::Status::Pending | progress::Status::Staging
+            )
             && let Some(review) = plan.data.as_mut().and_then(|policy| policy.review.as_mut())
             && *review != RehearsalReview::Settled
         {
