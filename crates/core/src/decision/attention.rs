@@ -462,7 +462,15 @@ fn failed_rollback_wait(state: &State, view: &ClusterView) -> Option<Wait> {
         .find(|plan| plan.executed_wall_ms.is_some())?;
     let wait = wait_reasons::rollback_failed(plan)?;
     let update = state.plans.get(&plan.rolls_back.unwrap_or(plan.id))?;
-    if state.active_plan().is_some() || targets(state, update).is_empty() {
+    // A node that is marked down has a wait of its own.
+    let is_marked_down = |name: &NodeName| {
+        state
+            .nodes
+            .get(name)
+            .is_some_and(|node| node.marked_down.is_some())
+    };
+    let remaining = targets(state, update);
+    if state.active_plan().is_some() || remaining.keys().all(is_marked_down) {
         return None;
     }
     // The same command would fail again, unless `add_rollback_flags` has flags to add.
