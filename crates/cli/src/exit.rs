@@ -66,8 +66,6 @@ pub enum Failure {
     Client(Error),
     /// The arguments are invalid, or a local step such as reading a file failed.
     Usage(String),
-    /// Output could not be written, for example because the disk is full.
-    Write(String),
     /// Nothing was changed: the user declined, there was no terminal to prompt on, or a preliminary
     /// check failed.
     NotConfirmed(String),
@@ -138,6 +136,13 @@ impl Exit {
     }
 }
 
+/// Reports that `what` could not be written to stdout, and returns the exit code. It is not a
+/// `Failure`, because callers of the library match that type exhaustively.
+pub(crate) fn report_write_error(what: &str, error: &std::io::Error) -> Exit {
+    term::tell(&format!("error: failed to write {what}: {error}"));
+    Exit::Internal
+}
+
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
         Self::from(exit as u8)
@@ -159,7 +164,6 @@ impl Failure {
             Self::Client(Error::Unreachable { why, .. }) if why.contains(INVALID_CERTIFICATE) => {
                 json!({ "error": message, "remedy": remedy, "code": "certificate" })
             }
-            Self::Write(_) => json!({ "error": message, "remedy": remedy, "code": "write_failed" }),
             _ => json!({ "error": message, "remedy": remedy }),
         });
         term::tell(&text);
@@ -173,7 +177,7 @@ impl Failure {
             Self::NotConfirmed(_) => Exit::Refused,
             Self::Client(Error::Unreachable { .. }) => Exit::Unavailable,
             Self::Client(Error::OutcomeUnknown { .. }) => Exit::OutcomeUnknown,
-            Self::Write(_) | Self::Client(Error::NotUnderstood { .. }) => Exit::Internal,
+            Self::Client(Error::NotUnderstood { .. }) => Exit::Internal,
             Self::Client(Error::Refused(refused)) => exit_for_response(refused),
         }
     }
@@ -231,7 +235,7 @@ impl fmt::Display for Failure {
                     write!(f, "\n  help: {remedy}")
                 }
             }
-            Self::Usage(message) | Self::Write(message) => write!(f, "error: {message}"),
+            Self::Usage(message) => write!(f, "error: {message}"),
             Self::NotConfirmed(message) => write!(f, "no changes were made: {message}"),
         }
     }

@@ -20,7 +20,7 @@ use tempfile::NamedTempFile;
 use super::journal_export::{BackupHeader, verify_export};
 use super::{journal, snapshot};
 use crate::Session;
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure, report_write_error};
 use crate::output::term::note;
 use crate::output::{confirm, term};
 
@@ -44,22 +44,23 @@ pub enum ArchiveVerb {
     },
 }
 
-pub async fn run(session: &Session, verb: ArchiveVerb) -> Result<(), Failure> {
+pub async fn run(session: &Session, verb: ArchiveVerb) -> Result<Exit, Failure> {
     match verb {
-        ArchiveVerb::Backup => backup(session).await,
+        ArchiveVerb::Backup => return backup(session).await,
         ArchiveVerb::Restore { file } if file == Path::new("-") => {
             // Verification reads the backup more than once, so copy stdin to a file.
             let read_error = |error| Failure::usage(format!("failed to read stdin: {error}"));
             let mut copy = NamedTempFile::new().map_err(read_error)?;
             io::copy(&mut io::stdin(), &mut copy).map_err(read_error)?;
-            restore(session, copy.path()).await
+            restore(session, copy.path()).await?;
         }
-        ArchiveVerb::Restore { file } => restore(session, &file).await,
+        ArchiveVerb::Restore { file } => restore(session, &file).await?,
     }
+    Ok(Exit::Reached)
 }
 
 /// Writes the state as one line to stdout, followed by the journal export.
-async fn backup(session: &Session) -> Result<(), Failure> {
+async fn backup(session: &Session) -> Result<Exit, Failure> {
     if io::stdout().is_terminal() {
         let message = "cannot write a backup to a terminal; run `aegis-updates cluster backup > FILE`, or \
                    `aegis-updates cluster backup | age -r KEY > FILE` to encrypt it";
@@ -69,14 +70,18 @@ async fn backup(session: &Session) -> Result<(), Failure> {
     let (cluster, epoch) = (backup.cluster.clone(), backup.epoch);
     let header = serde_json::to_string(&Versioned::new(BackupHeader { backup }));
     let header = header.map_err(|error| Failure::usage(error.to_string()))?;
-    term::written(&header)
-        .map_err(|error| Failure::Write(format!("failed to write the backup: {error}")))?;
-    journal::export(session).await?;
+    if let Err(error) = term::written(&header) {
+        return Ok(report_write_error("the backup", &error));
+    }
+    let exit = journal::export(session).await?;
+    if exit != Exit::Reached {
+        return Ok(exit);
+    }
     note!(
         "backed up cluster {cluster} at snapshot epoch {epoch}; to restore it into a new cluster, \
          run `aegis-updates cluster restore FILE`"
     );
-    Ok(())
+    Ok(Exit::Reached)
 }
 
 /// Takes a state snapshot and returns the state that it covers, on which a majority of the members

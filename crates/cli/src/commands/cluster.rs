@@ -275,7 +275,7 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> CommandResul
         }
         ClusterVerb::Set(settings) => set(session, settings).await?,
         ClusterVerb::Hold(verb) => hold::run(session, verb).await?,
-        ClusterVerb::Archive(verb) => backup::run(session, verb).await?,
+        ClusterVerb::Archive(verb) => return backup::run(session, verb).await,
         ClusterVerb::CanStop { node, wait } => return can_stop(session, &node, wait).await,
         ClusterVerb::RotateCa {
             ca_certificate,

@@ -87,7 +87,7 @@ pub(crate) fn run(globals: &Globals, verb: ContextVerb) -> Result<(), Failure> {
         }
     };
     let storage_error = |error: &dyn std::fmt::Display| {
-        Failure::Write(format!("failed to write {}: {error}", path.display()))
+        Failure::usage(format!("failed to write {}: {error}", path.display()))
     };
     std::fs::create_dir_all(files::parent(&path)).map_err(|error| storage_error(&error))?;
     let target = path.canonicalize().unwrap_or_else(|_| path.clone());

@@ -23,7 +23,7 @@ use url::form_urlencoded;
 
 use super::journal_export::{ExportedSnapshot, verify_export};
 use crate::args::Format;
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, report_write_error};
 use crate::output::term::note;
 use crate::output::{records, term};
 use crate::{CommandResult, Session, output};
@@ -304,9 +304,7 @@ fn to_json_line(record: &Record) -> String {
 fn handle_write_error(error: &io::Error) -> CommandResult {
     match error.kind() {
         ErrorKind::BrokenPipe => Ok(Exit::Reached),
-        _ => Err(Failure::Write(format!(
-            "failed to write the journal records: {error}"
-        ))),
+        _ => Ok(report_write_error("the journal records", error)),
     }
 }
 
