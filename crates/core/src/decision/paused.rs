@@ -14,6 +14,7 @@ use crate::base::limits::HEALTH_AGE_MAX;
 use crate::base::quorum_math::majority;
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host};
+use crate::journal::messages::explain_code;
 use crate::plans::gates::Gate;
 use crate::plans::plan::{Direction, Plan, Status as PlanStatus};
 use crate::plans::progress::Status;
@@ -130,7 +131,7 @@ struct UnreachableNode {
 fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
     let id = plan.id;
     let why = wait_reasons::plan_detail(plan);
-    let why = why.as_deref().unwrap_or("an operator paused it");
+    let why = why.as_deref().map_or("an operator paused it", explain_code);
     let detail = format!("{} is paused: {why}", describe_plan(plan));
     let mut wait = Wait::needs_operator("paused", &id, detail);
     // For each unreachable node: skip it, start its daemon or remove it.

@@ -45,8 +45,18 @@ pub fn status_verb<'a>(from: &str, to: &'a str) -> &'a str {
 pub fn detail_suffix(detail: &Option<String>) -> String {
     let detail = detail
         .as_ref()
-        .map(|detail| format!(": {}", without_rollback_notice(detail)));
+        .map(|detail| format!(": {}", without_rollback_notice(explain_code(detail))));
     detail.unwrap_or_default()
+}
+
+/// Returns the sentence for a plan's detail that is stored as a code, and any other detail as it is.
+pub fn explain_code(detail: &str) -> &str {
+    match detail {
+        crate::plans::data_policy::REVIEW_PAUSE => {
+            "the rehearsal found that a rollback would lose data"
+        }
+        other => other,
+    }
 }
 
 pub fn describe_scope(
