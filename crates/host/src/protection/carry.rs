@@ -82,11 +82,11 @@ impl Session<'_> {
         let aegis = self.protector.adapter.as_aegis()?;
         let (secrets, left) = read_vault(aegis, mode).await?;
         if mode == ExportMode::Probe {
-            // The probe has read at most one secret.
+            // The probe has read at most one secret. The count only feeds a finding.
             let count = if secrets.0.is_empty() {
                 0
             } else {
-                aegis.vault_status().await?.secret_count
+                aegis.vault_status().await.map_or(0, |it| it.secret_count)
             };
             return Ok(Exported {
                 export: Export {
