@@ -95,6 +95,14 @@ async fn member_restored_from_old_backup_rejoins_without_losing_writes() {
     let path = "/api/v1/updates/tokens?consistency=local";
     let response = request_with_headers("GET", &address, path, None, &headers);
     assert_eq!(response.await.unwrap().status, 503);
+    let config = host.config_path();
+    let doctor = ["doctor", "--config", config.to_str().unwrap()];
+    let report = stage::run_cli(&cluster, &restored, &doctor).await.stdout;
+    let report = String::from_utf8_lossy(&report);
+    assert!(
+        report.contains(&format!("quorum: {restored} was restored")),
+        "{report}"
+    );
     cluster.start_daemon(&other_follower).unwrap();
     // Repeating the write with its idempotency key returns the original token, so it was not lost.
     assert_eq!(

@@ -194,8 +194,8 @@ pub struct Settings {
 /// Prints the cleanup steps that follow the removal of a member.
 fn print_removal_hints(node: &str) {
     note!(
-        "removed {node} from the cluster; if its host still exists, stop the daemon on {node} and \
-         run `aegis-updates node leave` there"
+        "removed {node} from the cluster; if its host still exists and will not join again, stop \
+         the daemon on {node} and run `aegis-updates node leave` there"
     );
     note!(
         "if {node} was ever a voter, it has the CA's private key; replace the CA with \

@@ -464,7 +464,11 @@ async fn check_quorum(config: &Config) -> Option<String> {
     // Starting the other daemons does not help after a restore, so report that cause first.
     let summary: Option<Summary> = client.get("/summary").await.ok();
     let waits = summary.map(|summary| summary.waits).unwrap_or_default();
-    let is_halted = |wait: &Wait| matches!(&*wait.code, "history_diverged" | "majority_restored");
+    let is_halted = |wait: &Wait| match &*wait.code {
+        "history_diverged" | "majority_restored" => true,
+        "outdated_member" => wait.subject.as_deref() == Some(config.node.name.as_str()),
+        _ => false,
+    };
     if let Some(Wait { detail, .. }) = waits.into_iter().find(is_halted) {
         return Some(format!("{detail}. Run `aegis-updates status`"));
     }
