@@ -397,9 +397,7 @@ impl Rig {
                 }
                 "# On a healthy member" => node = HEALTHY_NODE,
                 _ if line.starts_with("# On the damaged host") => node = NODE,
-                _ if line.starts_with("aegis-updates") => {
-                    self.retry(node, line, &variables).await?
-                }
+                _ if line.contains("aegis-updates ") => self.retry(node, line, &variables).await?,
                 // The daemon may have deleted a damaged file that it no longer needs.
                 _ if line.contains("$FILE") && !file.exists() => {}
                 _ => self.shell(node, line, &variables).await?,
