@@ -13,7 +13,9 @@ async fn run(cli: Cli) -> Exit {
 }
 
 fn main() -> ExitCode {
-    let cli = Cli::read();
+    // `cargo xtask dist` sets this variable. Only the binary reads it, so that a new commit
+    // recompiles no library.
+    let cli = Cli::read_with_commit(option_env!("AEGIS_UPDATES_BUILD_COMMIT"));
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build();

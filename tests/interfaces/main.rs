@@ -33,6 +33,21 @@ fn commands_flags_and_names_are_kept() {
 }
 
 #[test]
+fn version_flag_prints_version_first_and_stored_format_last() {
+    let output = std::process::Command::new(env!("CARGO_BIN_EXE_aegis-updates"))
+        .arg("--version")
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let text = String::from_utf8(output.stdout).unwrap();
+    let first = concat!("aegis-updates ", env!("CARGO_PKG_VERSION"), "\n");
+    assert!(text.starts_with(first), "{text}");
+    let format = aegis_updates_core::base::format::CURRENT;
+    let last = format!("\nstored format {format}\n");
+    assert!(text.ends_with(&last), "{text}");
+}
+
+#[test]
 fn configuration_keys_are_kept() {
     assert_compatible(&[("config", config::manifest())]);
 }

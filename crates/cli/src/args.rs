@@ -5,10 +5,12 @@
 //! `config`. Doc comments on the `clap` types are the text of `--help`.
 
 use std::ffi::OsString;
+use std::io::Write as _;
 use std::path::PathBuf;
 
 use aegis_updates_api::member::Consistency;
 use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::format::CURRENT as STORED_FORMAT;
 use clap::error::ErrorKind;
 use clap::{ArgAction, Args, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 
@@ -113,6 +115,12 @@ impl Cli {
     /// Parses this process's arguments. If they request help or are invalid, prints the help or the
     /// usage error and exits.
     pub fn read() -> Self {
+        Self::read_with_commit(None)
+    }
+
+    /// Like `read`, but `--version` also prints the commit that the binary was built from.
+    #[doc(hidden)]
+    pub fn read_with_commit(commit: Option<&str>) -> Self {
         let raw_args = std::env::args_os().collect::<Vec<_>>();
         // clap does not know `--help-all`. Pass it as `--help`, with the hidden options made
         // visible.
@@ -132,6 +140,12 @@ impl Cli {
         let args: Vec<OsString> = args.collect();
         let format = requested_format(&args);
         Self::parse_args(args, detail).unwrap_or_else(|error| {
+            if error.kind() == ErrorKind::DisplayVersion {
+                let text = format!("{error}{}", build_details(commit));
+                // As in clap, a closed pipe is not an error.
+                let _ = std::io::stdout().write_all(text.as_bytes());
+                std::process::exit(0);
+            }
             if error.use_stderr() {
                 report::begin(format);
                 let text = error.to_string();
@@ -159,6 +173,14 @@ impl Cli {
             _ => Err(error),
         });
         Self::from_arg_matches(&matches?)
+    }
+}
+
+/// Returns the lines that `--version` prints after the name and version.
+fn build_details(commit: Option<&str>) -> String {
+    match commit {
+        None | Some("") => format!("stored format {STORED_FORMAT}\n"),
+        Some(commit) => format!("commit {commit}\nstored format {STORED_FORMAT}\n"),
     }
 }
 
@@ -325,6 +347,14 @@ pub enum ConfigVerb {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn build_details_omit_an_unknown_commit() {
+        let last = format!("stored format {STORED_FORMAT}\n");
+        assert_eq!(build_details(None), last);
+        assert_eq!(build_details(Some("")), last);
+        assert_eq!(build_details(Some("abc")), format!("commit abc\n{last}"));
+    }
 
     #[test]
     fn group_without_command_runs_list() {
