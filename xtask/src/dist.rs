@@ -49,14 +49,44 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
 
 /// Builds `aegis-updates` with the given Cargo profile and returns its path.
 pub fn program(build_env: &BuildEnv, profile: &str) -> Result<PathBuf, Failure> {
-    run(build_env
-        .cargo()
-        .args(["build", "--profile", profile, "--package", "aegis-updates"])
-        .args(["--bin", "aegis-updates"]))?;
+    let build = |commit: &str| {
+        run(build_env
+            .cargo()
+            .env("AEGIS_UPDATES_BUILD_COMMIT", commit)
+            .args(["build", "--profile", profile, "--package", "aegis-updates"])
+            .args(["--bin", "aegis-updates"]))
+    };
+    let commit = clean_commit(build_env.workspace());
+    build(commit.as_deref().unwrap_or_default())?;
+    if commit.is_none() {
+        log("the source is not a clean Git checkout, so --version will print no commit");
+    } else if commit != clean_commit(build_env.workspace()) {
+        log("the source changed during the build, so --version will print no commit");
+        build("")?;
+    }
     Ok(build_env
         .target_directory()
         .join(profile)
         .join("aegis-updates"))
+}
+
+/// Returns the checked-out commit, if `workspace` is the root of a Git checkout with no changed or
+/// untracked files.
+fn clean_commit(workspace: &Path) -> Option<String> {
+    let git = |arguments: &[&str]| {
+        let output = Command::new("git")
+            .current_dir(workspace)
+            // Otherwise, Git would find a repository that merely contains an unpacked tarball.
+            .args(["--git-dir=.git", "--work-tree=."])
+            .args(arguments)
+            .output()
+            .ok()?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        output.status.success().then(|| text.trim().to_owned())
+    };
+    let commit = git(&["rev-parse", "--verify", "HEAD"])?;
+    let changes = git(&["status", "--porcelain", "--untracked-files=normal"])?;
+    changes.is_empty().then_some(commit)
 }
 
 /// Builds the Debian package with the given Cargo profile and returns its path.
@@ -142,10 +172,10 @@ impl Package<'_> {
         Ok(deb)
     }
 
-    /// Installs the manual, man pages, completions, copyright file and changelog under `share`.
+    /// Installs the manual, man pages, completions, license files and changelog under `share`.
     fn install_documentation(&self, program: &Path, share: &Path) -> Result<(), Failure> {
         let documentation = share.join("doc/aegis-updates");
-        for file in ["README.md", "deploy/debian/copyright"] {
+        for file in ["README.md", "LICENSE", "deploy/debian/copyright"] {
             self.install_file(&self.workspace.join(file), &documentation, 0o644)?;
         }
         run(Command::new("cp")
@@ -164,7 +194,7 @@ impl Package<'_> {
         run(Command::new(program).arg("man-pages").arg(&man))?;
         let (version, date) = (self.version, shell(share, "date -R")?);
         let changelog = format!(
-            "aegis-updates ({version}) unstable; urgency=medium\n\n  * See docs/compatibility.md for the upgrade notes.\n\n -- {MAINTAINER}  {date}\n"
+            "aegis-updates ({version}) unstable; urgency=medium\n\n  * See the upgrade guide in the docs directory.\n\n -- {MAINTAINER}  {date}\n"
         );
         fs::write(documentation.join("changelog"), changelog)
             .map_err(error_at(documentation.display()))?;
@@ -221,11 +251,33 @@ mod tests {
                 "--force-script-chrootless",
                 "--force-depends",
                 "--force-not-root",
+                // Container images configure dpkg to skip documentation.
+                "--path-include=/usr/share/doc/aegis-updates/LICENSE",
             ])
             .args(arguments)
             .output()
             .unwrap();
         assert!(output.status.success(), "{arguments:?}: {output:?}");
+    }
+
+    #[test]
+    fn commit_is_known_only_for_a_clean_checkout() {
+        let directory = std::env::temp_dir().join(format!("commit-{}", std::process::id()));
+        fs::create_dir_all(directory.join("unpacked")).unwrap();
+        assert_eq!(clean_commit(&directory), None);
+        let script = "unset $(git rev-parse --local-env-vars)
+            export GIT_CONFIG_GLOBAL=/dev/null
+            git init -q; touch unpacked/file; git add .
+            git -c user.name=test -c user.email=test@example.com commit -qm test
+            git rev-parse HEAD";
+        let head = shell(&directory, script).unwrap();
+        assert_eq!(clean_commit(&directory), Some(head));
+        assert_eq!(clean_commit(&directory.join("unpacked")), None);
+        for change in ["touch new", "rm new; echo changed > unpacked/file"] {
+            shell(&directory, change).unwrap();
+            assert_eq!(clean_commit(&directory), None, "{change}");
+        }
+        fs::remove_dir_all(&directory).unwrap();
     }
 
     #[test]
@@ -252,6 +304,7 @@ mod tests {
             let deb = package.build(&directory.join(version)).unwrap();
             dpkg(&host, &["--install", deb.to_str().unwrap()]);
             assert!(host.join("usr/bin/aegis-updates").exists());
+            assert!(host.join("usr/share/doc/aegis-updates/LICENSE").exists());
             fs::create_dir_all(&state).unwrap();
             fs::write(state.join("member.json"), "{}").unwrap();
         }
