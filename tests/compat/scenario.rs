@@ -157,7 +157,7 @@ pub async fn add_history(cluster: &Cluster) {
     create_plan(cluster, &publish(cluster, "1.2.3")).await;
 }
 
-/// Uses the features that version 2 of the on-disk format introduced (see `docs/compatibility.md`).
+/// Uses the features that version 2 of the on-disk format introduced.
 /// From here on, plans need a signed release and an approval.
 pub async fn add_format_2_features(cluster: &Cluster) {
     publish(cluster, NEW_VERSION);

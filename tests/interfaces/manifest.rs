@@ -139,7 +139,7 @@ pub fn assert_compatible(current: &[(&str, Manifest)]) {
     }
     assert!(
         failures.is_empty(),
-        "these released items are missing or incompatible (see docs/interfaces.md):\n{}",
+        "these released items are missing or incompatible (see docs/reference/stability.md):\n{}",
         failures.join("\n")
     );
 }

@@ -3,7 +3,7 @@
 //!
 //! A build that read a newer document would drop the fields it does not know and write the rest
 //! back. Every reader therefore calls `check` before it parses. A document without a number is in
-//! format 1 or 2. See `docs/compatibility.md`.
+//! format 1 or 2. See `docs/reference/stability.md`.
 
 use serde::{Deserialize, Serialize};
 
