@@ -13,6 +13,7 @@ use super::action::{Action, Effect};
 use super::input::{EffectDone, HealthProbe, Input, Now};
 use super::ledger::{EffectOwner, InFlightEffect, Ledger, Phase, Work};
 use super::memory::{Host, Memory};
+use super::part::SwapPart;
 use super::{data_checks, data_loss, isolation, permits, probes, reports, restore, revert, work};
 use crate::base::duration::Millis;
 use crate::fleet::observation::{Notice, Report};
@@ -137,7 +138,7 @@ impl StepContext<'_> {
             work.since_ms = self.now.ms;
             if work.phase == Phase::At(Step::Swapping) {
                 // Repeat the step from its first part, which verifies the prepared binary again.
-                work.part = 0;
+                work.part = SwapPart::VerifyFile.into();
             }
         }
         // Restart the drain grace period. The previous daemon may have persisted `ready = false`
@@ -266,7 +267,7 @@ impl StepContext<'_> {
     /// Moves to the next part of the current step.
     pub fn next_part(&mut self) -> Flow {
         self.update_work(|work| {
-            work.part = work.part.saturating_add(1);
+            work.part = work.part.following();
             work.failed_attempts = 0;
             work.failure = None;
         });

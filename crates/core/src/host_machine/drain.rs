@@ -4,13 +4,14 @@
 //! These steps precede the swap, so a failure returns the node to rotation unchanged (a revert). A
 //! database that is down is neither drained nor flushed.
 //!
-//! Each step consists of numbered parts (`Work::part`). The *ledger* is the host's durable state,
+//! Each step consists of parts (`Work::part`). The *ledger* is the host's durable state,
 //! and an *answer* is the result that the host reports for its work.
 
 use super::action::{BinarySource, Effect};
 use super::context::{Flow, StepContext};
 use super::input::{Failure, FailureKind, HealthProbe};
 use super::ledger::Work;
+use super::part::{DrainPart, FilesPart, FlushPart};
 use super::work::answer_if_satisfied;
 use super::{data_checks, probes, revert, work};
 use crate::base::digest::Digest;
@@ -20,8 +21,8 @@ use crate::fleet::observation::IntentResult;
 use crate::plans::deadlines::InFlight;
 use crate::plans::progress::Step;
 
-/// Takes the node out of rotation. The parts are: 0, fail readiness, wait up to `drain_grace`
-/// for load balancers to notice, and drain; 1, wait for client connections to close.
+/// Takes the node out of rotation: fails readiness, waits up to `drain_grace`
+/// for load balancers to notice, drains, and waits for client connections to close.
 pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
     let deadlines = &work.intent.deadlines;
     let next_step = match work.intent.goal {
@@ -36,8 +37,8 @@ pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &Hea
     if let Some(failure) = &work.failure {
         return handle_drain_failure(context, work, failure);
     }
-    match work.part {
-        0 => {
+    match DrainPart::from(work.part) {
+        DrainPart::Drain => {
             if let Some(flow) = revert_if_recovered(context, work) {
                 return flow;
             }
@@ -52,13 +53,15 @@ pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &Hea
             })
         }
         // These modes do not wait for open connections.
-        1 if matches!(deadlines.in_flight, InFlight::Abort | InFlight::Delegate) => {
+        DrainPart::AwaitClients
+            if matches!(deadlines.in_flight, InFlight::Abort | InFlight::Delegate) =>
+        {
             work::enter(context, next_step)
         }
-        1 => context.run_for_work(Effect::WaitDrained {
+        DrainPart::AwaitClients => context.run_for_work(Effect::WaitDrained {
             timeout: deadlines.drain,
         }),
-        _ => work::enter(context, next_step),
+        DrainPart::Done => work::enter(context, next_step),
     }
 }
 
@@ -77,7 +80,10 @@ pub(super) fn drive_drained(context: &mut StepContext) -> Flow {
 /// requires in-flight requests to finish.
 fn handle_drain_failure(context: &mut StepContext, work: &Work, failure: &Failure) -> Flow {
     let tolerates_timeout = work.intent.deadlines.in_flight != InFlight::Finish;
-    if failure.kind == FailureKind::TimedOut && work.part == 1 && tolerates_timeout {
+    if failure.kind == FailureKind::TimedOut
+        && DrainPart::from(work.part) == DrainPart::AwaitClients
+        && tolerates_timeout
+    {
         return context.next_part();
     }
     handle_tolerable_failure(context, work, failure, Step::Draining, Class::DrainFailed)
@@ -102,7 +108,7 @@ fn handle_tolerable_failure(
     work::fail_with_effect_error(context, step, class, failure)
 }
 
-/// Flushes the database (part 0), then moves on to `BackingUp`.
+/// Flushes the database, then moves on to `BackingUp`.
 pub(super) fn drive_flushing(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
     if probe.is_down() {
         return work::enter(context, Step::BackingUp);
@@ -116,12 +122,12 @@ pub(super) fn drive_flushing(context: &mut StepContext, work: &Work, probe: &Hea
             Class::FlushFailed,
         );
     }
-    match work.part {
-        0 => context.run_for_work(Effect::Flush {
+    match FlushPart::from(work.part) {
+        FlushPart::Flush => context.run_for_work(Effect::Flush {
             timeout: work.intent.deadlines.flush,
             hands_over_work: work.intent.deadlines.in_flight == InFlight::Delegate,
         }),
-        _ => work::enter(context, Step::BackingUp),
+        FlushPart::Done => work::enter(context, Step::BackingUp),
     }
 }
 
@@ -140,8 +146,8 @@ pub(super) fn drive_backing_up(
     }
 }
 
-/// Saves the rollback target (part 0) and writes the new binary beside the install path (part
-/// 1). Returns `None` when both are in place.
+/// Saves the rollback target and writes the new binary beside the install path.
+/// Returns `None` when both are in place.
 ///
 /// Copying large files is slow, so an update first does this while the node still serves. It is
 /// repeated in `BackingUp` if the daemon has restarted since.
@@ -160,10 +166,10 @@ pub(super) fn prepare_files(
         ));
     }
     let is_prepared = context.memory.verified_binary == Some(target_digest);
-    match (work.part, &work.intent.goal) {
+    match (FilesPart::from(work.part), &work.intent.goal) {
         // Save the rollback target, unless both files are already in place.
         (
-            0,
+            FilesPart::BackUp,
             Goal::Update {
                 rollback_target, ..
             },
@@ -173,7 +179,7 @@ pub(super) fn prepare_files(
                 timeout: work.intent.deadlines.backup,
             }))
         }
-        (2.., _) => None,
+        (FilesPart::Done, _) => None,
         _ if is_prepared || probe.database.installed == Some(target_digest) => None,
         _ => Some(prepare(context, work, target_digest)),
     }

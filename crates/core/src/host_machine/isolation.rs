@@ -32,10 +32,10 @@ use crate::plans::progress::Step;
 pub(super) fn drive_recovery(context: &mut StepContext) -> Option<Flow> {
     match context.ledger.recovery {
         Some(IsolatedRecovery::Restoring { part, digest }) => {
-            return Some(restore::drive_restore(context, part, digest));
+            return Some(restore::drive_restore(context, part.into(), digest));
         }
         Some(IsolatedRecovery::Undoing { part, digest }) => {
-            return Some(restore::undo_restore(context, part, digest));
+            return Some(restore::undo_restore(context, part.into(), digest));
         }
         None
         | Some(

@@ -17,6 +17,7 @@ use super::action::Effect;
 use super::data_checks::Protection;
 use super::data_loss::DataCopyRecord;
 use super::input::{Failure, Process};
+use super::part::Part;
 use crate::base::digest::Digest;
 use crate::base::ids::{Generation, NodeName};
 use crate::fleet::intent::{Goal, Intent, PermitKind};
@@ -122,8 +123,8 @@ pub struct Work {
     /// before the rename, so that a crash cannot hide a swap.
     #[serde(rename = "acted")]
     pub past_commit_point: bool,
-    /// The number of completed parts (substeps) of the phase. Each phase defines its own.
-    pub part: u8,
+    /// The part (substep) of the phase that runs next.
+    pub part: Part,
     /// Failed attempts at the current part.
     #[serde(rename = "tries")]
     pub failed_attempts: u32,
@@ -220,10 +221,10 @@ pub struct KnownDatabase {
 pub enum IsolatedRecovery {
     /// The installed binary was started at this time.
     Started { at_ms: u64 },
-    /// The earlier binary `digest` is being restored, and `part` substeps are complete.
-    Restoring { part: u8, digest: Digest },
+    /// The earlier binary `digest` is being restored, and `part` runs next.
+    Restoring { part: Part, digest: Digest },
     /// The database recovered after the swap, so the running binary is being reinstalled.
-    Undoing { part: u8, digest: Digest },
+    Undoing { part: Part, digest: Digest },
     /// The database recovered before it was stopped. A brief relapse does not start another
     /// restore, which would swap the binary back and forth.
     Healed,

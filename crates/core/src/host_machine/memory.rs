@@ -10,6 +10,7 @@
 
 use super::input::{Acknowledgement, AppliedState, HealthProbe};
 use super::ledger::{IsolatedRecovery, Ledger, Phase};
+use super::part::{DrainPart, RejoinPart};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::ids::Generation;
@@ -170,12 +171,15 @@ impl Host {
             return None;
         };
         let deadlines = &work.intent.deadlines;
-        let (since_ms, wait) = match (step, work.part) {
-            // Part 0 gives load balancers time to notice that the node is no longer ready.
-            (Step::Draining, 0) => (self.ledger.unready_since_ms, deadlines.drain_grace),
-            // From part 2 on, the node is ready again.
-            (Step::Rejoining, 2..) => (work.since_ms, deadlines.ready_settle),
-            (Step::Soaking, _) => {
+        let (since_ms, wait) = match step {
+            // Load balancers need time to notice that the node is no longer ready.
+            Step::Draining if DrainPart::from(work.part) == DrainPart::Drain => {
+                (self.ledger.unready_since_ms, deadlines.drain_grace)
+            }
+            Step::Rejoining if RejoinPart::from(work.part) == RejoinPart::Settle => {
+                (work.since_ms, deadlines.ready_settle)
+            }
+            Step::Soaking => {
                 let healthy_since_ms = self.memory.healthy_since_ms?;
                 (healthy_since_ms.max(work.since_ms), deadlines.soak)
             }

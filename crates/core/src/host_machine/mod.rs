@@ -47,6 +47,7 @@
 //! | `ledger`, `memory` | Durable and volatile state |
 //! | `context`, `work` | One call of `advance`, and the dispatch to the current step |
 //! | `permits`, `probes`, `reports` | Generations and permits, health probes, outgoing reports |
+//! | `part` | The substeps of each phase, as the ledger stores them |
 //! | `staging`, `drain`, `swap`, `verify`, `revert` | The steps |
 //! | `isolation`, `fallback`, `restore` | Recovery without a plan, after losing quorum or a failed rollback |
 //! | `data_checks`, `data_loss` | Protection of client data |
@@ -58,6 +59,8 @@ pub mod action;
 pub mod ledger;
 
 pub mod memory;
+
+pub mod part;
 
 mod context;
 

@@ -18,6 +18,7 @@ use super::context::StepContext;
 use super::data_checks::DataEffect;
 use super::input::AppliedState;
 use super::ledger::{EffectOwner, IsolatedRecovery, PermitAttempt, Phase, Work};
+use super::part::Part;
 use super::{probes, reports, revert};
 use crate::base::duration::Millis;
 use crate::base::limits::{PERMIT_LEASE, PERMIT_WAIT};
@@ -293,7 +294,7 @@ impl Work {
             since_ms: now_ms,
             permit_attempt: None,
             past_commit_point: false,
-            part: 0,
+            part: Part::FIRST,
             failed_attempts: 0,
             failure: None,
             replaces: None,

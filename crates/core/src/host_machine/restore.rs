@@ -12,15 +12,10 @@ use super::context::{Flow, StepContext};
 use super::data_checks::{self, DataTask};
 use super::input::{EffectOutput, Failure, FailureKind, HealthProbe};
 use super::ledger::{EffectOwner, IsolatedRecovery};
+use super::part::{Part, RestorePart, UndoPart};
 use super::{data_loss, fallback, isolation, probes, reports, revert, swap};
 use crate::base::digest::Digest;
 use crate::fleet::observation::{Notice, Report};
-
-/// The values of `part` after each part of a restore, in order. The swap precedes the stop, so that
-/// a process manager that restarts the database immediately runs the restored binary.
-const PREPARED: u8 = 1;
-const SWAPPED: u8 = 2;
-const STOPPED: u8 = 3;
 
 /// Starts a restore, unless there is no target, it is already installed, or it would discard
 /// client writes.
@@ -35,15 +30,18 @@ pub(super) fn begin_restore(
     context.memory.is_restore_protected = false;
     context.memory.recovery_before_restore = context.ledger.recovery;
     context.ledger.recovery = Some(match candidate {
-        Some(digest) => IsolatedRecovery::Restoring { part: 0, digest },
+        Some(digest) => IsolatedRecovery::Restoring {
+            part: Part::FIRST,
+            digest,
+        },
         None => IsolatedRecovery::Restored,
     });
     Flow::Continue
 }
 
 /// Runs the next part of a restore.
-pub(super) fn drive_restore(context: &mut StepContext, part: u8, digest: Digest) -> Flow {
-    if part == PREPARED || part == SWAPPED {
+pub(super) fn drive_restore(context: &mut StepContext, part: RestorePart, digest: Digest) -> Flow {
+    if matches!(part, RestorePart::Swap | RestorePart::Stop) {
         // The database may have recovered and have clients. The leader does not count this node
         // as unavailable, so stopping it could take down too many.
         let Some(probe) = probes::recent_probe(context) else {
@@ -54,15 +52,18 @@ pub(super) fn drive_restore(context: &mut StepContext, part: u8, digest: Digest)
         if should_abandon {
             // If the swap has happened, reinstall the running binary. Otherwise just end the
             // restore.
-            let running = probe.database.digest.filter(|_| part == SWAPPED);
-            let undoing = running.map(|digest| IsolatedRecovery::Undoing { part: 0, digest });
+            let running = probe.database.digest.filter(|_| part == RestorePart::Stop);
+            let undoing = running.map(|digest| IsolatedRecovery::Undoing {
+                part: Part::FIRST,
+                digest,
+            });
             context.ledger.recovery =
                 undoing.or(probe.responds().then_some(IsolatedRecovery::Healed));
             return Flow::Continue;
         }
     }
     let effect = match part {
-        0 if !context.memory.is_restore_protected => {
+        RestorePart::Prepare if !context.memory.is_restore_protected => {
             let deadlines = revert::deadlines(context);
             let task = DataTask {
                 start_timeout: deadlines.verify,
@@ -71,47 +72,49 @@ pub(super) fn drive_restore(context: &mut StepContext, part: u8, digest: Digest)
             };
             data_checks::begin_protection(context, task)
         }
-        part if part < SWAPPED => next_install_effect(context, part, digest, BinarySource::Backup),
-        part if part < STOPPED => Effect::Stop {
+        RestorePart::Prepare => prepare_effect(context, digest, BinarySource::Backup),
+        RestorePart::Swap => swap_effect(context, digest),
+        RestorePart::Stop => Effect::Stop {
             timeout: revert::deadlines(context).stop,
             stays_down: false,
         },
-        _ => swap::unplanned_start(context, digest),
+        RestorePart::Start => swap::unplanned_start(context, digest),
     };
     context.run_effect(EffectOwner::IsolatedRecovery, effect)
 }
 
 /// Reinstalls the running binary after an abandoned restore.
-pub(super) fn undo_restore(context: &mut StepContext, part: u8, digest: Digest) -> Flow {
+pub(super) fn undo_restore(context: &mut StepContext, part: UndoPart, digest: Digest) -> Flow {
     let installed = context
         .memory
         .probe
         .as_ref()
         .and_then(|probe| probe.database.installed);
-    if part >= SWAPPED || installed == Some(digest) {
+    if part == UndoPart::Done || installed == Some(digest) {
         (context.ledger.recovery, context.ledger.swapped) = (Some(IsolatedRecovery::Healed), false);
         return Flow::Continue;
     }
-    let effect = next_install_effect(context, part, digest, BinarySource::Running);
+    let effect = if part == UndoPart::Prepare {
+        prepare_effect(context, digest, BinarySource::Running)
+    } else {
+        swap_effect(context, digest)
+    };
     context.run_effect(EffectOwner::IsolatedRecovery, effect)
 }
 
-/// Returns the next effect that installs `digest`: first the prepare, then the swap.
-fn next_install_effect(
-    context: &mut StepContext,
-    part: u8,
-    digest: Digest,
-    from: BinarySource,
-) -> Effect {
-    if part < PREPARED {
-        context.ledger.prepared = Some(digest);
-        let timeout = revert::deadlines(context).backup;
-        return Effect::Prepare {
-            digest,
-            from,
-            timeout,
-        };
+/// Returns the effect that copies `digest` next to the install path, and records the file.
+fn prepare_effect(context: &mut StepContext, digest: Digest, from: BinarySource) -> Effect {
+    context.ledger.prepared = Some(digest);
+    let timeout = revert::deadlines(context).backup;
+    Effect::Prepare {
+        digest,
+        from,
+        timeout,
     }
+}
+
+/// Returns the effect that renames the prepared file into place, and records the swap.
+fn swap_effect(context: &mut StepContext, digest: Digest) -> Effect {
     context.ledger.swapped = true;
     Effect::Swap {
         digest,
@@ -128,7 +131,7 @@ pub(super) fn handle_recovery_result(
     result: &Result<EffectOutput, Failure>,
 ) {
     if let Some(IsolatedRecovery::Undoing { part, digest }) = context.ledger.recovery {
-        let part = part.saturating_add(1);
+        let part = part.following();
         // Give up on a failure. Either the process has exited, or `status` shows that the
         // installed and running binaries differ.
         context.ledger.recovery = result
@@ -155,8 +158,8 @@ pub(super) fn handle_recovery_result(
             context.ledger.recovery = memory.recovery_before_restore;
             return;
         }
-        (Some((part, digest)), Ok(_)) if part < STOPPED => {
-            let part = part.saturating_add(1);
+        (Some((part, digest)), Ok(_)) if RestorePart::from(part) != RestorePart::Start => {
+            let part = part.following();
             context.ledger.recovery = Some(IsolatedRecovery::Restoring { part, digest });
             return;
         }

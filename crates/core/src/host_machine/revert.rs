@@ -15,6 +15,7 @@ use super::context::{Flow, StepContext};
 use super::data_checks::DataEffect;
 use super::input::{EffectOutput, Failure, FailureKind, HealthProbe};
 use super::ledger::{EffectOwner, Phase, Work};
+use super::part::RevertPart;
 use super::work::answer_if_satisfied;
 use super::{data_checks, data_loss, isolation, permits, reports, swap};
 use crate::base::duration::Millis;
@@ -33,13 +34,6 @@ const TRIES_MAX: u32 = 3;
 /// The leader may be about to roll it back, and it must not serve clients in between.
 const ROLLBACK_GRACE: Millis = RECONNECT_GRACE;
 
-/// The values of `Work::part` after each part of a revert, in order.
-const FILE_PREPARED: u8 = 1;
-const FILE_RESTORED: u8 = 2;
-const SUPERVISOR_RESUMED: u8 = 3;
-const PREPARED_REMOVED: u8 = 4;
-const UNDRAINED: u8 = 5;
-
 /// Starts a revert that ends by reporting `answer`.
 pub(super) fn revert_and_answer(context: &mut StepContext, answer: IntentResult) -> Flow {
     begin_revert(context, Some(answer));
@@ -53,7 +47,7 @@ pub(super) fn begin_revert(context: &mut StepContext, answer: Option<IntentResul
     context.update_work(|work| {
         work.phase = Phase::Reverting(answer);
         work.since_ms = now_ms;
-        work.part = 0;
+        work.part = RevertPart::Prepare.into();
         work.failed_attempts = 0;
         work.failure = None;
     });
@@ -69,15 +63,16 @@ pub(super) fn drive_revert(
     if work.failure.is_some() {
         return handle_revert_failure(context, work);
     }
-    // `part < X` selects the part that ends with `X`.
-    match work.part {
-        part if part < FILE_RESTORED => reinstall_running_binary(context, part, probe),
-        part if part < SUPERVISOR_RESUMED => resume_supervisor(context),
-        part if part < PREPARED_REMOVED => match context.ledger.prepared {
+    match RevertPart::from(work.part) {
+        part @ (RevertPart::Prepare | RevertPart::Swap) => {
+            reinstall_running_binary(context, part, probe)
+        }
+        RevertPart::ResumeSupervisor => resume_supervisor(context),
+        RevertPart::RemovePrepared => match context.ledger.prepared {
             Some(_) => context.run_for_work(Effect::RemovePrepared),
             None => context.next_part(),
         },
-        part if part < UNDRAINED => match data_checks::due_effect(context) {
+        RevertPart::Undrain => match data_checks::due_effect(context) {
             // The stored writes are replayed before the undrain. If that has to wait, `clean_up`
             // returns the node to rotation later.
             Some(effect) if may_run_data_checks(context, work, probe) => {
@@ -87,7 +82,7 @@ pub(super) fn drive_revert(
             _ if context.ledger.drained => context.run_for_work(Effect::Undrain),
             _ => context.next_part(),
         },
-        _ => finish_revert(context, work, answer),
+        RevertPart::Done => finish_revert(context, work, answer),
     }
 }
 
@@ -102,19 +97,23 @@ fn may_run_data_checks(context: &StepContext, work: &Work, probe: &HealthProbe) 
 
 /// Reinstalls the running binary if this agent replaced the installed one. An external change
 /// is never overwritten here.
-fn reinstall_running_binary(context: &mut StepContext, part: u8, probe: &HealthProbe) -> Flow {
+fn reinstall_running_binary(
+    context: &mut StepContext,
+    part: RevertPart,
+    probe: &HealthProbe,
+) -> Flow {
     let Some(running) = probe.database.digest.filter(|_| context.ledger.swapped) else {
-        context.update_work(|work| work.part = FILE_RESTORED);
+        context.update_work(|work| work.part = RevertPart::ResumeSupervisor.into());
         return Flow::Continue;
     };
     let Some(probe) = context.fresh_probe() else {
         return Flow::Wait;
     };
     if probe.database.installed == Some(running) {
-        context.update_work(|work| work.part = FILE_RESTORED);
+        context.update_work(|work| work.part = RevertPart::ResumeSupervisor.into());
         return Flow::Continue;
     }
-    if part < FILE_PREPARED {
+    if part == RevertPart::Prepare {
         context.ledger.prepared = Some(running);
         let deadlines = deadlines(context);
         return context.run_for_work(Effect::Prepare {
@@ -152,9 +151,10 @@ fn resume_supervisor(context: &mut StepContext) -> Flow {
 /// Retries a failed part after a delay, or skips it after `TRIES_MAX` failures.
 fn handle_revert_failure(context: &mut StepContext, work: &Work) -> Flow {
     if work.failed_attempts >= TRIES_MAX {
-        let resume_part = match work.part {
-            part if part < FILE_RESTORED => FILE_RESTORED,
-            part => part.saturating_add(1),
+        let resume_part = match RevertPart::from(work.part) {
+            // Without a prepared file, there is nothing to swap.
+            RevertPart::Prepare => RevertPart::ResumeSupervisor.into(),
+            _ => work.part.following(),
         };
         context.update_work(|work| {
             work.part = resume_part;

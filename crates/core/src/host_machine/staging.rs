@@ -10,6 +10,7 @@ use super::action::Effect;
 use super::context::{Flow, StepContext};
 use super::input::{Failure, FailureKind, HealthProbe};
 use super::ledger::Work;
+use super::part::StagingPart;
 use super::{data_checks, fallback, reports, revert, work};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
@@ -27,15 +28,13 @@ const INSTALLED_DIGEST_TIMEOUT: Millis = Millis(30_000);
 /// soon, and one that is down is not polled every second by every host.
 const BACKOFF_MAX: Millis = Millis(60_000);
 
-/// `Work::part` after the preflight checks.
-const PREFLIGHT_DONE: u8 = 1;
-/// `Work::part` after the binary is stored and verified.
-const FETCH_DONE: u8 = 2;
-
 impl super::Ledger {
     /// Whether staging has reached its last part, the rehearsal.
     pub fn is_rehearsing(&self) -> bool {
-        let work = self.work.as_ref().filter(|work| work.part == FETCH_DONE);
+        let work = self
+            .work
+            .as_ref()
+            .filter(|work| StagingPart::from(work.part) == StagingPart::Rehearse);
         let policy = work.and_then(|work| work.intent.data_policy.as_ref());
         self.step() == Some(Step::Staging) && policy.is_some_and(|it| !it.skip_rehearsal)
     }
@@ -52,17 +51,17 @@ pub(super) fn drive_staging(context: &mut StepContext, work: &Work, probe: &Heal
     else {
         return Flow::Wait;
     };
-    match work.part {
-        0 if *back_up_data && probe.replication.is_some() => {
+    match StagingPart::from(work.part) {
+        StagingPart::Preflight if *back_up_data && probe.replication.is_some() => {
             let detail = "--back-up-data cannot be used with a database that replicates, because a restored \
                           member would lack writes that it has acknowledged; roll without it";
             work::fail(context, Step::Staging, Class::StagingFailed, detail)
         }
-        0 => preflight(context, work, probe, target, *allow_drift),
-        part if part < FETCH_DONE => fetch(context, work, target, url.as_ref(), *back_up_data),
-        FETCH_DONE => data_checks::rehearse(context, work)
+        StagingPart::Preflight => preflight(context, work, probe, target, *allow_drift),
+        StagingPart::Fetch => fetch(context, work, target, url.as_ref(), *back_up_data),
+        StagingPart::Rehearse => data_checks::rehearse(context, work)
             .unwrap_or_else(|| revert::revert_and_answer(context, IntentResult::Staged)),
-        _ => revert::revert_and_answer(context, IntentResult::Staged),
+        StagingPart::Done => revert::revert_and_answer(context, IntentResult::Staged),
     }
 }
 
@@ -150,7 +149,7 @@ fn choose_next_part(
     // A restart plan keeps the current binary, so there is nothing to download. Nor is there for a
     // node that runs the target but is not verified, and so is restarted as well.
     if work.intent.restart || probe.serves(target) && data_checks::is_comparison_due(context) {
-        context.update_work(|work| work.part = FETCH_DONE);
+        context.update_work(|work| work.part = StagingPart::Rehearse.into());
         return Flow::Continue;
     }
     if probe.serves(target) {
@@ -164,7 +163,7 @@ fn choose_next_part(
         );
         return work::fail(context, Step::Staging, Class::VersionMismatch, detail);
     }
-    context.update_work(|work| work.part = PREFLIGHT_DONE);
+    context.update_work(|work| work.part = StagingPart::Fetch.into());
     Flow::Continue
 }
 

@@ -11,6 +11,7 @@ use super::action::{DataCopy, Effect, LaunchConfig, Restore};
 use super::context::{Flow, StepContext};
 use super::input::HealthProbe;
 use super::ledger::Work;
+use super::part::{RestartPart, SwapPart};
 use super::permits::PermitStatus;
 use super::{drain, fallback, permits, probes, reports, revert, work};
 use crate::base::digest::Digest;
@@ -27,9 +28,8 @@ const PEER_BASELINE_TIMEOUT: Millis = Millis(500);
 /// The delay before a failed start is retried.
 const START_RETRY_INTERVAL: Millis = Millis(1_000);
 
-// Each step consists of numbered parts. `Work::part` counts the completed ones.
-/// Installs the new binary. The parts are: 0, verify the prepared file in this daemon process;
-/// 1, obtain the restart permit and rename.
+/// Installs the new binary: verifies the prepared file in this daemon process, obtains the restart
+/// permit and renames the file.
 pub(super) fn drive_swapping(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
     let Some(target_digest) = work.intent.goal.target_binary().map(|binary| binary.digest) else {
         return Flow::Wait;
@@ -37,7 +37,8 @@ pub(super) fn drive_swapping(context: &mut StepContext, work: &Work, probe: &Hea
     if let Some(failure) = &work.failure {
         return work::fail_with_effect_error(context, Step::Swapping, Class::ApplyFailed, failure);
     }
-    if work.part > 1 {
+    let part = SwapPart::from(work.part);
+    if part == SwapPart::Done {
         return work::enter(context, Step::Restarting);
     }
     if work.past_commit_point {
@@ -57,8 +58,8 @@ pub(super) fn drive_swapping(context: &mut StepContext, work: &Work, probe: &Hea
         context.request_probe();
         return Flow::Wait;
     }
-    // Part 0: verify the prepared file, unless that is done or the binary is already installed.
-    if work.part == 0 {
+    // Verify the prepared file, unless that is done or the binary is already installed.
+    if part == SwapPart::VerifyFile {
         let installed = probe.database.installed == Some(target_digest);
         if installed || context.memory.verified_binary == Some(target_digest) {
             return context.next_part();
@@ -67,7 +68,7 @@ pub(super) fn drive_swapping(context: &mut StepContext, work: &Work, probe: &Hea
         context.update_work(|work| work.permit_attempt = None);
         return drain::prepare(context, work, target_digest);
     }
-    // Part 1. Wait for the load balancers, or the stop could fail client requests. A
+    // Wait for the load balancers, or the stop could fail client requests. A
     // previous daemon may have crashed before load balancers noticed the drain, or the database
     // may be up again.
     let grace = work.intent.deadlines.drain_grace;
@@ -129,8 +130,8 @@ fn commit_swap(
     })
 }
 
-/// Restarts the database. The parts are: 0, stop the old process; 1, ask peers when they last
-/// saw it, as the baseline for `Rejoining`; 2, start the new process.
+/// Restarts the database: stops the old process, asks peers when they last saw it (the baseline
+/// for `Rejoining`), and starts the new process.
 pub(super) fn drive_restarting(
     context: &mut StepContext,
     work: &Work,
@@ -140,11 +141,11 @@ pub(super) fn drive_restarting(
     let Some(target_digest) = goal.target_binary().map(|binary| binary.digest) else {
         return Flow::Wait;
     };
-    match work.part {
-        0 => stop(context, work, probe, target_digest),
+    match RestartPart::from(work.part) {
+        RestartPart::Stop => stop(context, work, probe, target_digest),
         // All peers are down too, so there is no baseline. Tell the leader that this node has
         // stopped.
-        1 if work.intent.hard_fork => {
+        RestartPart::AskPeers if work.intent.hard_fork => {
             reports::report(context, Report::Stopped);
             context.update_work(|work| {
                 work.peer_baselines.get_or_insert_default();
@@ -153,17 +154,19 @@ pub(super) fn drive_restarting(
         }
         // A rollback is verified by the node's own health and needs no baseline. A failed query
         // does not delay the start either.
-        1 if matches!(goal, Goal::Rollback { .. }) || work.failure.is_some() => {
+        RestartPart::AskPeers
+            if matches!(goal, Goal::Rollback { .. }) || work.failure.is_some() =>
+        {
             context.update_work(|work| {
                 work.peer_baselines.get_or_insert_default();
             });
             context.next_part()
         }
-        1 => context.run_for_work(Effect::AskPeers {
+        RestartPart::AskPeers => context.run_for_work(Effect::AskPeers {
             timeout: PEER_BASELINE_TIMEOUT,
         }),
-        2 => start(context, work, target_digest),
-        _ => work::enter(context, Step::Verifying),
+        RestartPart::Start => start(context, work, target_digest),
+        RestartPart::Done => work::enter(context, Step::Verifying),
     }
 }
 

@@ -5,7 +5,7 @@
 //! must then *soak*, that is stay healthy for a set time, before the host reports success and the
 //! next node can be updated. This keeps a bad release from reaching clients or further nodes.
 //!
-//! Each step consists of numbered parts (`Work::part`). *Host checks* are the plan's hooks and the
+//! Each step consists of parts (`Work::part`). *Host checks* are the plan's hooks and the
 //! checks in the host's configuration. A *baseline* is the time at which a peer database last saw
 //! this node before the restart. *Aegis* is the database.
 
@@ -15,6 +15,7 @@ use super::action::Effect;
 use super::context::{Flow, StepContext};
 use super::input::{FailureKind, HealthProbe};
 use super::ledger::{Phase, Work};
+use super::part::{RejoinPart, SoakPart};
 use super::{data_checks, probes, work};
 use crate::base::duration::{Millis, format_duration};
 use crate::base::failure::Class;
@@ -113,45 +114,50 @@ fn count_crashes(context: &mut StepContext, work: &Work, probe: &HealthProbe) ->
     (probed_restarts as u64).max(count.saturating_sub(baseline))
 }
 
-/// Returns the node to rotation. The parts are: 0, wait until it has rejoined; 1, undrain;
-/// 2, become ready and wait up to `ready_settle` for load balancers to notice.
+/// Returns the node to rotation: waits until it has rejoined, undrains it, makes it ready and
+/// waits up to `ready_settle` for load balancers to notice.
 pub(super) fn drive_rejoining(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
     let deadlines = &work.intent.deadlines;
     if let Some(flow) = fail_if_unhealthy(context, work, probe) {
         return flow;
     }
     let timed_out = context.elapsed(work.since_ms) >= deadlines.rejoin.0;
-    match work.part {
-        0 if work.rejoin.is_some() => context.next_part(),
-        // Part 0, if the adapter reports on replication: wait until the database has caught up.
-        0 if probe.replication.is_some() => await_catch_up(context, work, probe, timed_out),
+    match RejoinPart::from(work.part) {
+        RejoinPart::AwaitPeers if work.rejoin.is_some() => context.next_part(),
+        // If the adapter reports on replication, wait until the database has caught up.
+        RejoinPart::AwaitPeers if probe.replication.is_some() => {
+            await_catch_up(context, work, probe, timed_out)
+        }
         // Otherwise wait until a peer sees the node. A rollback does not wait.
-        0 if matches!(work.intent.goal, Goal::Rollback { .. }) => accept_own_health(context),
+        RejoinPart::AwaitPeers if matches!(work.intent.goal, Goal::Rollback { .. }) => {
+            accept_own_health(context)
+        }
         // If no peer lists this node at all, stop waiting and rely on the node's own health.
-        0 if !is_listed_by_any_peer(work.peer_baselines.as_ref())
-            && (timed_out
-                || context.elapsed(work.since_ms) >= PEER_LISTING_TIMEOUT.0
-                    && has_peer_baseline(work)) =>
+        RejoinPart::AwaitPeers
+            if !is_listed_by_any_peer(work.peer_baselines.as_ref())
+                && (timed_out
+                    || context.elapsed(work.since_ms) >= PEER_LISTING_TIMEOUT.0
+                        && has_peer_baseline(work)) =>
         {
             accept_own_health(context)
         }
-        0 if timed_out => {
+        RejoinPart::AwaitPeers if timed_out => {
             let detail = match &work.failure {
                 Some(failure) => format!("failed to query any peer: {}", failure.detail),
                 None => "no healthy peer saw this database rejoin".to_owned(),
             };
             work::fail(context, Step::Rejoining, Class::RejoinFailed, detail)
         }
-        0 => {
+        RejoinPart::AwaitPeers => {
             context.memory.retry_at_ms = context.now.ms.saturating_add(PEER_QUERY_INTERVAL.0);
             context.run_for_work(Effect::AskPeers {
                 timeout: PEERS_TIMEOUT,
             })
         }
-        // Part 1: undrain, with retries until the step's timeout.
-        1 if waits_for_others(context, work) => Flow::Wait,
-        1 if !context.ledger.drained => return_to_rotation(context),
-        1 => match &work.failure {
+        // Undrain, with retries until the step's timeout.
+        RejoinPart::Undrain if waits_for_others(context, work) => Flow::Wait,
+        RejoinPart::Undrain if !context.ledger.drained => return_to_rotation(context),
+        RejoinPart::Undrain => match &work.failure {
             Some(failure) if timed_out => {
                 work::fail_with_effect_error(context, Step::Rejoining, Class::RejoinFailed, failure)
             }
@@ -163,10 +169,12 @@ pub(super) fn drive_rejoining(context: &mut StepContext, work: &Work, probe: &He
             }
             None => context.run_for_work(Effect::Undrain),
         },
-        // Part 2: become ready, and give load balancers time to notice.
-        _ if !context.ledger.ready => return_to_rotation(context),
-        _ if !context.balancers_follow(work.since_ms, deadlines.ready_settle) => Flow::Wait,
-        _ => work::enter(context, Step::Soaking),
+        // Become ready, and give load balancers time to notice.
+        RejoinPart::Settle if !context.ledger.ready => return_to_rotation(context),
+        RejoinPart::Settle if !context.balancers_follow(work.since_ms, deadlines.ready_settle) => {
+            Flow::Wait
+        }
+        RejoinPart::Settle => work::enter(context, Step::Soaking),
     }
 }
 
@@ -214,7 +222,7 @@ fn return_to_rotation(context: &mut StepContext) -> Flow {
     let now_ms = context.now.ms;
     context.set_ready(true);
     context.update_work(|work| {
-        work.part = 2;
+        work.part = RejoinPart::Settle.into();
         work.since_ms = now_ms;
         work.failure = None;
     });
@@ -290,9 +298,8 @@ pub(super) fn drive_soaking(context: &mut StepContext, work: &Work, probe: &Heal
         context.request_probe();
         return Flow::Wait;
     }
-    // A rollback skips the host checks, so that a broken check cannot block it. Part 1 means
-    // that they passed.
-    if is_rollback || work.part > 0 {
+    // A rollback skips the host checks, so that a broken check cannot block it.
+    if is_rollback || SoakPart::from(work.part) == SoakPart::Done {
         return work::succeed(context, work);
     }
     run_host_checks(context, work)

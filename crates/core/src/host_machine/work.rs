@@ -3,7 +3,7 @@
 //!
 //! The steps are in `staging`, `drain`, `swap` and `verify`. The swap of the binary is the *commit
 //! point*. A failure before it returns the node to rotation unchanged (a revert). After it, only a
-//! rollback can undo the update. A step consists of numbered parts (`Work::part`), each of which
+//! rollback can undo the update. A step consists of parts (`Work::part`), each of which
 //! usually runs one *effect*, an operation on the host such as a stop.
 //!
 //! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
@@ -14,6 +14,7 @@ use super::context::{Flow, StepContext};
 use super::data_checks::DataEffect;
 use super::input::{EffectOutput, Failure, FailureKind, HealthProbe};
 use super::ledger::{Phase, Work};
+use super::part::Part;
 use super::permits::PermitStatus;
 use super::{data_loss, drain, fallback, permits, probes, reports, revert, staging, swap, verify};
 use crate::base::failure::Class;
@@ -144,7 +145,7 @@ pub(super) fn enter(context: &mut StepContext, step: Step) -> Flow {
     context.update_work(|work| {
         work.phase = Phase::At(step);
         work.since_ms = now_ms;
-        work.part = 0;
+        work.part = Part::FIRST;
         work.failed_attempts = 0;
         work.failure = None;
     });

@@ -1,0 +1,167 @@
+//! The parts (substeps) of each phase of a host's work. The ledger records the part that runs next,
+//! so that the daemon resumes there after a crash.
+//!
+//! The numbers are a stored format: a daemon may be upgraded in the middle of any phase.
+
+use serde::{Deserialize, Serialize};
+
+/// The stored form of a part. The phase, which is stored beside it, determines its enum.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Part(u8);
+
+impl Part {
+    /// The part with which every phase begins.
+    pub(super) const FIRST: Self = Self(0);
+
+    pub(super) const fn following(self) -> Self {
+        Self(self.0.saturating_add(1))
+    }
+}
+
+/// Defines enums that convert to and from `Part`. A number past the end reads as the last part.
+macro_rules! parts {
+    ($(
+        $(#[$doc:meta])*
+        $name:ident { $($part:ident = $number:literal),+; $last:ident = $end:literal }
+    )+) => {$(
+        $(#[$doc])*
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub(super) enum $name {
+            $($part = $number,)+
+            $last = $end,
+        }
+
+        impl From<Part> for $name {
+            fn from(part: Part) -> Self {
+                match part.0 {
+                    $($number => Self::$part,)+
+                    _ => Self::$last,
+                }
+            }
+        }
+
+        impl From<$name> for Part {
+            fn from(part: $name) -> Self {
+                Self(part as u8)
+            }
+        }
+    )+};
+}
+
+parts! {
+    /// The parts of `Staging`.
+    StagingPart { Preflight = 0, Fetch = 1, Rehearse = 2; Done = 3 }
+
+    /// The parts of `Accepted` and `BackingUp`. If no backup is needed, `BackUp` prepares the new
+    /// binary instead.
+    FilesPart { BackUp = 0, Prepare = 1; Done = 2 }
+
+    /// The parts of `Draining`.
+    DrainPart { Drain = 0, AwaitClients = 1; Done = 2 }
+
+    /// The parts of `Flushing`.
+    FlushPart { Flush = 0; Done = 1 }
+
+    /// The parts of `Swapping`.
+    SwapPart { VerifyFile = 0, Rename = 1; Done = 2 }
+
+    /// The parts of `Restarting`.
+    RestartPart { Stop = 0, AskPeers = 1, Start = 2; Done = 3 }
+
+    /// The parts of `Rejoining`.
+    RejoinPart { AwaitPeers = 0, Undrain = 1; Settle = 2 }
+
+    /// The parts of `Soaking`.
+    SoakPart { Check = 0; Done = 1 }
+
+    /// The parts of `Reverting`.
+    RevertPart { Prepare = 0, Swap = 1, ResumeSupervisor = 2, RemovePrepared = 3, Undrain = 4; Done = 5 }
+
+    /// The parts of a restore outside a plan. The swap precedes the stop, so that a process manager
+    /// that restarts the database immediately runs the restored binary.
+    RestorePart { Prepare = 0, Swap = 1, Stop = 2; Start = 3 }
+
+    /// The parts of undoing an abandoned restore.
+    UndoPart { Prepare = 0, Swap = 1; Done = 2 }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fmt::Debug;
+
+    use super::*;
+
+    fn assert_stored_as<T>(parts: &[(T, u8)])
+    where
+        T: Copy + Debug + PartialEq + From<Part> + Into<Part>,
+    {
+        let load = |number: u8| T::from(serde_json::from_str::<Part>(&number.to_string()).unwrap());
+        for &(part, number) in parts {
+            let stored: Part = part.into();
+            assert_eq!(serde_json::to_string(&stored).unwrap(), number.to_string());
+            assert_eq!(load(number), part);
+        }
+        let &(last, end) = parts.last().unwrap();
+        for number in end..=u8::MAX {
+            assert_eq!(load(number), last);
+        }
+    }
+
+    #[test]
+    fn parts_keep_their_stored_numbers() {
+        assert_stored_as(&[
+            (StagingPart::Preflight, 0),
+            (StagingPart::Fetch, 1),
+            (StagingPart::Rehearse, 2),
+            (StagingPart::Done, 3),
+        ]);
+        assert_stored_as(&[
+            (FilesPart::BackUp, 0),
+            (FilesPart::Prepare, 1),
+            (FilesPart::Done, 2),
+        ]);
+        assert_stored_as(&[
+            (DrainPart::Drain, 0),
+            (DrainPart::AwaitClients, 1),
+            (DrainPart::Done, 2),
+        ]);
+        assert_stored_as(&[(FlushPart::Flush, 0), (FlushPart::Done, 1)]);
+        assert_stored_as(&[
+            (SwapPart::VerifyFile, 0),
+            (SwapPart::Rename, 1),
+            (SwapPart::Done, 2),
+        ]);
+        assert_stored_as(&[
+            (RestartPart::Stop, 0),
+            (RestartPart::AskPeers, 1),
+            (RestartPart::Start, 2),
+            (RestartPart::Done, 3),
+        ]);
+        assert_stored_as(&[
+            (RejoinPart::AwaitPeers, 0),
+            (RejoinPart::Undrain, 1),
+            (RejoinPart::Settle, 2),
+        ]);
+        assert_stored_as(&[(SoakPart::Check, 0), (SoakPart::Done, 1)]);
+        assert_stored_as(&[
+            (RevertPart::Prepare, 0),
+            (RevertPart::Swap, 1),
+            (RevertPart::ResumeSupervisor, 2),
+            (RevertPart::RemovePrepared, 3),
+            (RevertPart::Undrain, 4),
+            (RevertPart::Done, 5),
+        ]);
+        assert_stored_as(&[
+            (RestorePart::Prepare, 0),
+            (RestorePart::Swap, 1),
+            (RestorePart::Stop, 2),
+            (RestorePart::Start, 3),
+        ]);
+        assert_stored_as(&[
+            (UndoPart::Prepare, 0),
+            (UndoPart::Swap, 1),
+            (UndoPart::Done, 2),
+        ]);
+    }
+}
