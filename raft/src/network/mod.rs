@@ -9,7 +9,7 @@
 //! pool has a separate *lane* for each kind of traffic, so that a large request cannot delay a
 //! heartbeat.
 
-#[doc(hidden)]
+#[cfg(feature = "testing")]
 pub mod bodies;
 // Deterministic simulation replaces TLS with a plaintext channel.
 #[cfg_attr(feature = "replay", path = "plain.rs")]

@@ -36,7 +36,7 @@ pub use self::identity::{Identity, OpenError, Presence};
 pub(crate) use self::log::LogStore;
 pub use self::open::{Store, raise_format};
 pub use self::rewrite::{StateRows, rewrite_state};
-#[doc(hidden)]
+#[cfg(feature = "testing")]
 pub use self::snapshot::rows as image_rows;
 pub(crate) use self::snapshot::{Chunk, ReceiveError, SnapshotFile, SnapshotReceiver, verify};
 pub(crate) use self::state::StateMachine;

@@ -15,7 +15,7 @@ mod malformed_tests;
 #[cfg(all(test, feature = "testing"))]
 mod power_cut;
 mod receive;
-#[doc(hidden)]
+#[cfg(feature = "testing")]
 pub mod rows;
 #[cfg(test)]
 mod tests;
