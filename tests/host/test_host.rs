@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_host::binary::DigestCache;
-use aegis_updates_host::process::{BuiltinManager, RunningProcess};
-use aegis_updates_host::supervisor;
+use aegis_updates_host::process::RunningProcess;
+use aegis_updates_host::supervisor::{self, BuiltinManager};
 use aegis_updates_host::supervisor::{Settings, Status};
 use aegis_updates_testbed::support::node::{NODE_TIMEOUT, NodeSetup};
 use aegis_updates_testbed::support::release::{Recipe, Release};

@@ -4,14 +4,13 @@
 //!
 //! - `ExternalManager` leaves the database under systemd, PM2 or configured commands. Each of these
 //!   implements the smaller `ServiceBackend` trait.
-//! - `BuiltinManager` is the client of the built-in supervisor, for a database that has no other
-//!   process manager.
+//! - `supervisor::BuiltinManager` is the client of the built-in supervisor, for a database that has
+//!   no other process manager.
 //!
 //! `detect` identifies the manager of a running database, and `proc` reads process and socket
 //! information from `/proc`. The host state machine decides when to stop the database and which
 //! binary to start.
 
-pub mod builtin;
 mod command;
 mod dependents;
 pub mod detect;
@@ -43,7 +42,6 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 pub use systemd::Systemd;
 
-pub use self::builtin::BuiltinManager;
 pub use self::external::ExternalManager;
 pub(crate) use self::idle::recent_senders;
 pub use self::stop::{StopMethod, StopSignal};
@@ -195,10 +193,10 @@ impl RunningProcess {
 }
 
 /// The number of log lines in the description of a failure.
-const FAILURE_LOG_LINES: usize = 4;
+pub(crate) const FAILURE_LOG_LINES: usize = 4;
 
 /// Formats how the database last exited and what it last logged, for a one-line message.
-fn format_failure(last_exit: Option<String>, log: &[String]) -> Option<String> {
+pub(crate) fn format_failure(last_exit: Option<String>, log: &[String]) -> Option<String> {
     let exit = last_exit.map(|exit| format!("it last ended with {exit}"));
     let log = quote_log(log);
     let parts: Vec<String> = exit.into_iter().chain(log).collect();

@@ -14,6 +14,7 @@ mod child;
 mod data_guard;
 mod event_loop;
 pub mod log;
+mod manager;
 mod protocol;
 mod reexec;
 mod settings;
@@ -27,17 +28,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-pub(crate) use log::open as open_log;
 pub use settings::Settings;
-pub(crate) use socket::call;
 pub use socket::path as socket_path;
 use tokio::signal::unix::{SignalKind, signal};
 
 pub use self::event_loop::SettingsLoader;
+pub use self::manager::BuiltinManager;
 #[cfg(feature = "testing")]
 pub use self::protocol::DesiredState;
 pub use self::protocol::{ConfigComparison, Outcome, Reply, Request, Status};
-pub(crate) use self::state::SupervisorState;
 pub use self::state::write_allowlist;
 use super::files::{self, io_context};
 

@@ -19,7 +19,7 @@ use aegis_updates_host::files::io_context;
 use aegis_updates_host::json_file::is_too_new;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::{
-    BuiltinManager, CommandBackend, ExternalManager, Pm2, ProcessManager, StopMethod, Systemd, proc,
+    CommandBackend, ExternalManager, Pm2, ProcessManager, StopMethod, Systemd, proc,
 };
 use aegis_updates_host::session::{Owner, ResourceLimits};
 use aegis_updates_host::trust::Keyring;
@@ -140,7 +140,7 @@ pub fn process_manager(
     Ok(match selection.manager {
         Manager::Own => {
             let commands = supervisor_commands::candidates(config_path).map_err(Error::Io)?;
-            Arc::new(BuiltinManager::new(
+            Arc::new(supervisor::BuiltinManager::new(
                 supervisor_settings(config)?,
                 port,
                 commands,

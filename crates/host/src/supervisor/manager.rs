@@ -18,13 +18,14 @@ use tokio::process::Command;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::{Error, FAILURE_LOG_LINES, ProcessIdentity, ProcessManager, format_failure, proc};
+use super::state::SupervisorState;
+use super::{ConfigComparison, Outcome, Reply, Request, Settings, Status, log, socket};
 use crate::binary::KnownDigest;
+use crate::files;
 use crate::files::io_context;
-use crate::supervisor::{
-    ConfigComparison, Outcome, Reply, Request, Settings, Status, SupervisorState,
+use crate::process::{
+    Error, FAILURE_LOG_LINES, ProcessIdentity, ProcessManager, format_failure, proc,
 };
-use crate::{files, supervisor};
 
 /// The timeout for a request. A start may have to hash the binary, which takes far less on any disk
 /// that is fit for a database.
@@ -141,11 +142,11 @@ impl ProcessManager for BuiltinManager {
             let process = self.find_process().await.ok().flatten();
             files::run_blocking(move || {
                 let current = match process {
-                    Some(process) => supervisor::log::current_path(&path, process.pid),
+                    Some(process) => log::current_path(&path, process.pid),
                     None => Ok(path.clone()),
                 };
                 current
-                    .and_then(|current| supervisor::log::tail(&current, lines))
+                    .and_then(|current| log::tail(&current, lines))
                     .map_err(|error| Error::Manager {
                         manager: "built-in supervisor".to_owned(),
                         why: format!("failed to read {}: {error}", path.display()),
@@ -330,7 +331,7 @@ impl BuiltinManager {
         let data_dir = &self.settings.data_dir;
         let path = data_dir.join("supervisor.log");
         let open = move || {
-            let log = supervisor::open_log(&path)?;
+            let log = log::open(&path)?;
             let log_clone = log.try_clone().map_err(io_context("share", &path))?;
             Ok((log, log_clone))
         };
@@ -356,7 +357,7 @@ impl BuiltinManager {
     }
 
     async fn call(&self, request: &Request, limit: Duration) -> Result<Reply, Error> {
-        supervisor::call(&self.settings.data_dir, request, limit)
+        socket::call(&self.settings.data_dir, request, limit)
             .await
             .map_err(|source| Error::NoSupervisor {
                 data_dir: self.settings.data_dir.clone(),
