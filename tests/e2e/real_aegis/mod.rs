@@ -15,6 +15,7 @@ mod rotation_time;
 mod sessions;
 mod single_node;
 mod traffic;
+mod under_load;
 mod upgrade;
 
 use std::collections::BTreeSet;

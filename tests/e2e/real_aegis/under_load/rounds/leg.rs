@@ -27,7 +27,7 @@ use aegis_updates_testbed::{rules, scenario_result};
 use tokio::time::{Instant, sleep};
 
 use super::script::Kill;
-use crate::acts;
+use crate::real_aegis::under_load::{AGENT_CHECK_INTERVAL, scenarios};
 
 /// How long to wait for a host to return to rotation, or for a new leader after a kill.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -76,7 +76,7 @@ pub async fn run_leg(cluster: &mut Cluster, leg: Leg<'_>) -> Result<LegOutcome, 
         quiet: true,
         write_every: REQUESTS_PER_WRITE,
     };
-    let balancer = Haproxy::start(cluster, crate::AGENT_CHECK_INTERVAL)?;
+    let balancer = Haproxy::start(cluster, AGENT_CHECK_INTERVAL)?;
     let mut run = ScenarioRun::start_behind(Box::new(balancer), cluster, spec).await?;
     let (plan, initial_record_count) = (run.plan, run.journal.records.len());
     let sampler = Sampler::start(cluster.api.clone(), plan.to_string(), clock);
@@ -103,7 +103,7 @@ pub async fn run_leg(cluster: &mut Cluster, leg: Leg<'_>) -> Result<LegOutcome, 
     // Read the rest of the audit journal, and derive the expected result.
     run.follow().await?;
     let records = run.journal.records.clone();
-    let mut expected = acts::expected_roll(cluster, leg.to, &before);
+    let mut expected = scenarios::expected_roll(cluster, leg.to, &before);
     // After a leader change, require only that no node was updated while it was the leader.
     if leg.kill.is_some()
         || leader_changed_early(

@@ -1,4 +1,4 @@
-//! The default scenarios for the real `aegis-server`, and their expected outcomes: a successful
+//! The scenarios for the real `aegis-server`, and their expected outcomes: a successful
 //! roll (rolling update), three bad releases, and two control runs that give the load balancer no
 //! time to react.
 //!
@@ -20,7 +20,7 @@ use aegis_updates_testbed::scenario_run::{PlanAction, ScenarioRun, ScenarioSpec}
 use aegis_updates_testbed::scenarios::plan_body;
 use serde_json::json;
 
-use crate::files;
+use super::files;
 
 /// Minimum number of acknowledged writes during a full roll.
 const WRITES_MIN: usize = 1_000;
@@ -175,7 +175,7 @@ async fn run_scenario(
         plan["strategy"]["deadlines"][deadline] = json!(value);
     }
     let spec = ScenarioSpec::new(name, title, PlanAction::Roll(plan));
-    let balancer = Haproxy::start(cluster, crate::AGENT_CHECK_INTERVAL)?;
+    let balancer = Haproxy::start(cluster, super::AGENT_CHECK_INTERVAL)?;
     let mut run = ScenarioRun::start_behind(Box::new(balancer), cluster, spec).await?;
     let status = run.wait_for_plan(cluster).await?;
     run.finish(cluster, status, expected).await

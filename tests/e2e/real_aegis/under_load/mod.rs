@@ -1,0 +1,75 @@
+//! Tests the real Aegis server under heavy key-value load, with the default balancer waits and an
+//! HAProxy that never retries. `cargo xtask real-aegis` runs these tests. If `KEEP` is set, the
+//! cluster's files are kept.
+
+mod files;
+mod rounds;
+mod scenarios;
+
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::releases::Release;
+use aegis_updates_testbed::timings::Timings;
+use aegis_updates_testbed::{report, stage};
+
+use super::{NEW, OLD, server_path};
+use crate::measure::env_number;
+
+/// `drain_grace` and `ready_settle` give the load balancer time to notice that a node has left or
+/// returned to rotation. They have the product's default values, because HAProxy runs with its
+/// default health checks.
+///
+/// The rejoin timeout is long because `aegis-server` sends heartbeats only every 5 s. `soak` is how
+/// long an updated node is monitored before the next one starts.
+const TIMINGS: Timings = Timings {
+    drain_grace: Millis::seconds(7),
+    ready_settle: Millis::seconds(5),
+    verify: Millis::seconds(20),
+    rejoin: Millis::seconds(60),
+    soak: Millis::seconds(2),
+    ..Timings::DEMO
+};
+
+/// How often HAProxy polls each daemon for readiness. This is about the longest interval that the
+/// default `drain_grace` covers.
+const AGENT_CHECK_INTERVAL: Millis = Millis::seconds(5);
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes: `cargo xtask real-aegis`"]
+async fn good_and_bad_releases_fail_no_request() {
+    println!("{TIMINGS}");
+    let [old, new] = [OLD, NEW].map(release);
+    let mut cluster = Cluster::form_with_release(stage::tools(TIMINGS), &old)
+        .await
+        .unwrap();
+    let results = scenarios::run_all(&mut cluster, &new).await;
+    if results.is_err() || keeps_files() {
+        println!("files kept in {}", cluster.keep_directory().display());
+    }
+    let results = results.unwrap();
+    println!("\n{}", report::render(&results).trim_end());
+    assert!(report::all_passed(&results));
+}
+
+/// `ROUNDS` sets the number of rounds, and `FROM` the number of the first.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes: `cargo xtask real-aegis --rounds N`"]
+async fn repeated_rolls_survive_leader_kills() {
+    println!("{TIMINGS}");
+    let [old, new] = [OLD, NEW].map(release);
+    let range = (
+        env_number("FROM", 0) as usize,
+        env_number("ROUNDS", 2) as usize,
+    );
+    let passed = rounds::run(&stage::tools(TIMINGS), (&old, &new), range, keeps_files()).await;
+    assert!(passed.unwrap());
+}
+
+fn release(version: &str) -> Release {
+    let path = server_path(version).expect("`cargo xtask real-aegis` sets TESTED_AEGIS");
+    Release::from_file(version, &path).unwrap()
+}
+
+fn keeps_files() -> bool {
+    std::env::var_os("KEEP").is_some()
+}
