@@ -64,18 +64,18 @@ async fn roll_waits_for_a_balancer_that_stalls_or_restarts_and_no_longer() {
 
     let loads = [load(&first, "a"), load(&second, "b")];
     roll("n1").await;
-    stage::signal(second.pid(), Signal::STOP);
+    stage::signal(second.process.pid(), Signal::STOP);
     tokio::join!(roll("n2"), async {
         assert_held("n2").await;
-        stage::signal(second.pid(), Signal::CONT);
+        stage::signal(second.process.pid(), Signal::CONT);
     });
     let [through_first, through_second] = loads;
     assert_no_failure(through_second).await;
 
-    second.kill().await;
+    second.process.kill().await;
     let ((), through_second) = tokio::join!(roll("n3"), async {
         assert_held("n3").await;
-        second.restart();
+        second.process.restart();
         second.wait_for_rotation("n1", true).await;
         load(&second, "c")
     });
