@@ -1,7 +1,6 @@
 //! Benchmarks the commit rate and latency of three members against etcd on the same disk.
 //!
-//! `cargo xtask bench` starts etcd and passes its leader's address in `ETCD`. Each writer sends to
-//! the leader and waits for the response before it sends again.
+//! Each writer sends to the leader and waits for the response before it sends again.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,6 +8,7 @@ use std::time::Duration;
 use aegis_updates_core::state_machine::commands::{Command, InvalidateCache};
 use aegis_updates_core::state_machine::state::Reply;
 use aegis_updates_server::control::service::StateService as _;
+use aegis_updates_testbed::etcd::UnmanagedEtcd;
 use http_body_util::{BodyExt, Full};
 use hyper::Request;
 use hyper::body::Bytes;
@@ -40,7 +40,8 @@ async fn commits() {
     let cluster = TestCluster::new(3).await;
     cluster.wait_for_voters(3).await;
     let leader = cluster.leader();
-    let etcd = std::env::var("ETCD").ok();
+    let baseline = UnmanagedEtcd::start();
+    let etcd_leader = baseline.leader().await;
     for writers in WRITERS {
         // A writer is a closure that performs one write. Padding its key gives the payload size.
         let our_writers = (0..writers).map(|writer| {
@@ -56,9 +57,9 @@ async fn commits() {
                 }
             }
         });
-        // If `ETCD` is not set, there are no etcd writers.
         let mut etcd_writers = Vec::new();
-        for (writer, etcd) in (0..writers).zip(etcd.iter().cycle().cloned()) {
+        for writer in 0..writers {
+            let etcd = baseline.addresses[etcd_leader].clone();
             let connection = connect(&etcd).await;
             etcd_writers.push(move || put(connection.clone(), etcd.clone(), writer));
         }
@@ -68,9 +69,7 @@ async fn commits() {
             etcd_latencies.extend(measure_interval(etcd_writers.iter().cloned()).await);
         }
         print_result("ours", writers, our_latencies);
-        if etcd.is_some() {
-            print_result("etcd", writers, etcd_latencies);
-        }
+        print_result("etcd", writers, etcd_latencies);
     }
     cluster.shutdown().await;
 }

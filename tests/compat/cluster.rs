@@ -10,7 +10,7 @@ use std::time::Duration;
 use aegis_updates_core::base::version::Supported;
 use aegis_updates_testbed::api::Api;
 use aegis_updates_testbed::cluster::cleanup::{kill_processes_under, processes_under};
-use aegis_updates_testbed::origin::Origin;
+use aegis_updates_testbed::support::origin::Origin;
 use aegis_updates_testbed::wait;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -70,12 +70,13 @@ impl Cluster {
             fs::create_dir(&home).unwrap();
             fs::write(home.join("config.toml"), configuration(node, &home)).unwrap();
         }
-        let origin = Origin::start(ORIGIN.parse().unwrap(), directory.path().join("origin"));
+        let origin =
+            Origin::for_directory(ORIGIN.parse().unwrap(), &directory.path().join("origin")).await;
         Self {
             program: program.into(),
             environment: Vec::new(),
             daemons: [None, None, None],
-            _origin: origin.await.unwrap(),
+            _origin: origin.unwrap(),
             directory,
             _lock: lock,
         }

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use aegis_updates_testbed::etcd::member_arguments;
 use aegis_updates_testbed::ports::Port;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -76,19 +77,15 @@ impl Network {
     /// Returns the command line of a member. Pre-vote keeps a returning member from forcing an
     /// election.
     pub fn arguments(&self, member: usize, client_address: &str, data_dir: &Path) -> Vec<String> {
-        let peers = self.ports.iter().enumerate();
-        let peers: Vec<_> = peers
-            .map(|(index, [proxy, _])| format!("e{index}=http://{}", proxy.address()))
+        let advertised: Vec<_> = self
+            .ports
+            .iter()
+            .map(|[proxy, _]| proxy.address())
             .collect();
-        let [proxy, bound] = self.ports[member].each_ref().map(Port::address);
-        let line = format!(
-            "--name e{member} --pre-vote --data-dir {} --initial-cluster {} \
-             --listen-client-urls http://{client_address} --advertise-client-urls http://{client_address} \
-             --listen-peer-urls http://{bound} --initial-advertise-peer-urls http://{proxy}",
-            data_dir.display(),
-            peers.join(",")
-        );
-        line.split(' ').map(str::to_owned).collect()
+        let [_, bound] = self.ports[member].each_ref().map(Port::address);
+        let mut arguments = member_arguments(member, client_address, data_dir, &bound, &advertised);
+        arguments.push("--pre-vote".to_owned());
+        arguments
     }
 }
 

@@ -7,7 +7,7 @@ use aegis_updates_testbed::journal::Journal;
 use super::{env_number, median};
 use crate::data_loss::assert_output;
 use crate::etcd::client::Writer;
-use crate::etcd::unmanaged::UnmanagedEtcd;
+use crate::etcd::unmanaged;
 use crate::etcd::{EtcdCluster, releases};
 
 /// Names the step that a node last entered before this time.
@@ -41,9 +41,9 @@ async fn etcd_roll() {
         println!("samples: {:?} during {step}", writes.longest);
         drop(etcd);
 
-        let mut etcd = UnmanagedEtcd::start(&old).await;
+        let (_network, mut etcd) = unmanaged::start(&old).await;
         let writer = Writer::start(&etcd.addresses);
-        etcd.run_runbook(&new).await;
+        unmanaged::run_runbook(&mut etcd, &new).await;
         scripted_us.push(writer.finish().await.longest.as_micros() as u64);
     }
     println!("samples: roll {rolled_us:?} µs, runbook {scripted_us:?} µs");

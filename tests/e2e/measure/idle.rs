@@ -1,8 +1,10 @@
-//! Measures the CPU and memory use of each daemon in an idle cluster. `SECONDS` sets the duration.
+//! Measures the CPU and memory use of each member of an idle cluster, for aegis-updates and for
+//! etcd. `SECONDS` sets the duration.
 
 use std::fs;
 use std::time::Duration;
 
+use aegis_updates_testbed::etcd::UnmanagedEtcd;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use tokio::time::{Instant, sleep};
@@ -15,22 +17,39 @@ const SETTLE_TIME: Duration = Duration::from_secs(10);
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement: `cargo xtask measure idle`"]
 async fn idle() {
-    let seconds = env_number("SECONDS", 30);
     let cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;
     sleep(SETTLE_TIME).await;
     let leader = cluster.leader().await.unwrap();
-    let pids = cluster.hosts.iter().map(|host| host.daemon_pid().unwrap());
-    let before: Vec<_> = pids
-        .map(|pid| (pid, cpu_time(pid), Instant::now()))
+    let members = cluster
+        .hosts
+        .iter()
+        .map(|host| (host.name.clone(), host.daemon_pid().unwrap()));
+    measure(members.collect(), &leader).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a measurement: `cargo xtask bench`"]
+async fn etcd() {
+    let etcd = UnmanagedEtcd::start();
+    sleep(SETTLE_TIME).await;
+    let leader = format!("e{}", etcd.leader().await);
+    let members = (0..3).map(|member| (format!("e{member}"), etcd.pid(member)));
+    measure(members.collect(), &leader).await;
+}
+
+/// Prints one line for each member, given as its name and process ID.
+async fn measure(members: Vec<(String, u32)>, leader: &str) {
+    let before: Vec<_> = members
+        .into_iter()
+        .map(|(name, pid)| (name, pid, cpu_time(pid), Instant::now()))
         .collect();
-    sleep(Duration::from_secs(seconds)).await;
-    for (host, (pid, cpu_before, sampled_at)) in cluster.hosts.iter().zip(before) {
+    sleep(Duration::from_secs(env_number("SECONDS", 30))).await;
+    for (name, pid, cpu_before, sampled_at) in before {
         let core_fraction =
             (cpu_time(pid) - cpu_before).as_secs_f64() / sampled_at.elapsed().as_secs_f64();
         println!(
-            "measure idle: {} leads={} core={:.2}% resident={} KiB of which anonymous={} KiB",
-            host.name,
-            host.name == leader,
+            "measure idle: {name} leads={} core={:.2}% resident={} KiB of which anonymous={} KiB",
+            name == leader,
             core_fraction * 100.0,
             memory_kib(pid, "VmRSS"),
             memory_kib(pid, "RssAnon"),

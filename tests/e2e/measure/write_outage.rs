@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::time::{Instant, interval, sleep};
 
 use super::{TIMINGS, env_number, median};
-use crate::etcd::unmanaged::UnmanagedEtcd;
+use crate::etcd::unmanaged;
 use crate::etcd::{client, releases};
 
 /// Keeps the attempts below the API's rate limit.
@@ -92,7 +92,7 @@ async fn ours() {
 #[ignore = "a measurement: `cargo xtask bench`"]
 async fn etcd() {
     let [_, release] = releases().unwrap();
-    let mut etcd = UnmanagedEtcd::start(&release).await;
+    let (_network, mut etcd) = unmanaged::start(&release).await;
     for (mode, signal) in SIGNALS {
         let mut samples = Vec::new();
         for attempt in 0..env_number("N", 11) {
@@ -108,7 +108,7 @@ async fn etcd() {
             };
             samples.push(time_to_write(write).await);
             etcd.stop_member(leader, Signal::KILL).await;
-            etcd.start_member(leader, &release);
+            etcd.start_member(leader, &release.path);
         }
         println!("samples: etcd {mode} {samples:?} ms");
         println!("measure write_outage: {mode}_ms={}", median(samples));

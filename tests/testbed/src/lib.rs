@@ -2,7 +2,7 @@
 //! outside. The demo (`cargo xtask demo`), the integration tests and the examples use it. The
 //! product does not depend on it.
 //!
-//! - `cluster` starts three daemons with their databases, and `origin` serves `releases` to them.
+//! - `cluster` starts three daemons with their databases, and serves `releases` to them.
 //! - `load` sends client traffic through `balancer` or `haproxy`. Afterwards `read_back` verifies
 //!   every acknowledged write.
 //! - `observer` records database processes and their health, using only `/proc` and the databases'
@@ -55,7 +55,7 @@ pub mod report;
 pub mod error;
 pub mod wait;
 
-pub mod origin;
+pub mod etcd;
 pub mod ports;
 pub mod releases;
 pub mod timings;

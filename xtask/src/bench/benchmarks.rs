@@ -1,5 +1,4 @@
-//! The aegis-updates side of `cargo xtask bench`: builds and runs the ignored tests that take the
-//! measurements.
+//! Builds and runs the ignored tests that take the measurements for `cargo xtask bench`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -53,9 +52,9 @@ impl Benchmarks {
         )
     }
 
-    /// Measures committed writes for aegis-updates and for the etcd leader at the given address.
-    pub fn run_commits(&self, etcd: &str) -> Result<String, Failure> {
-        measure(test_command(&self.cluster_tests, "measure::commits").env("ETCD", etcd))
+    /// Measures committed writes for aegis-updates and for etcd.
+    pub fn run_commits(&self) -> Result<String, Failure> {
+        measure(&mut test_command(&self.cluster_tests, "measure::commits"))
     }
 
     /// Measures how cost grows with the number of nodes.

@@ -6,14 +6,9 @@
 //! has a ratio.
 
 mod benchmarks;
-mod etcd;
-
-use std::time::Duration;
-
-use etcd::Etcd;
 
 use self::benchmarks::Benchmarks;
-use crate::shell::{Failure, log};
+use crate::shell::Failure;
 use crate::{packages, setup};
 
 const IDLE_S: u64 = 30;
@@ -120,20 +115,21 @@ fn failover_rows(suite: &Benchmarks) -> Result<Vec<Row>, Failure> {
 
 /// Measures idle cost, growth with the number of nodes, and write throughput.
 fn cost_rows(suite: &Benchmarks) -> Result<Vec<Row>, Failure> {
-    let etcd = Etcd::start()?;
-    log("etcd: measuring idle cost");
-    let (etcd_cpu, etcd_kib) = etcd.measure_idle(Duration::from_secs(IDLE_S))?;
-    let commits = suite.run_commits(&etcd.leader_address()?)?;
-    drop(etcd);
-    let idle =
-        suite.run_daemon_benchmark("measure::idle::idle", &[("SECONDS", &IDLE_S.to_string())])?;
-    let follower_max = |name| {
+    let commits = suite.run_commits()?;
+    let run_idle =
+        |test: &str| suite.run_daemon_benchmark(test, &[("SECONDS", &IDLE_S.to_string())]);
+    let etcd = run_idle("measure::idle::etcd")?;
+    let ours = run_idle("measure::idle::idle")?;
+    let follower_max = |idle: &str, name: &str| {
         let followers = idle.lines().filter(|line| line.contains("leads=false"));
         followers
             .filter_map(|line| parse_field(line, name))
             .fold(f64::NAN, f64::max)
     };
-    let memory = (follower_max("resident") / 1024.0, etcd_kib / 1024.0);
+    let memory = (
+        follower_max(&ours, "resident") / 1024.0,
+        follower_max(&etcd, "resident") / 1024.0,
+    );
     let growth = suite.run_growth()?;
     let growth_row = |label: &str, name: &str, unit| {
         Ok::<_, Failure>(Row {
@@ -155,7 +151,7 @@ fn cost_rows(suite: &Benchmarks) -> Result<Vec<Row>, Failure> {
     Ok(vec![
         Row::against_etcd(
             "Idle follower, share of one core",
-            (follower_max("core"), etcd_cpu),
+            (follower_max(&ours, "core"), follower_max(&etcd, "core")),
             "%",
         ),
         Row::against_etcd("Idle follower, resident memory", memory, "MiB"),

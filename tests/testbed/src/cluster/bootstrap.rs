@@ -15,9 +15,9 @@ use tokio::time::sleep;
 
 use super::super::api::{self, Api};
 use super::super::error::Error;
-use super::super::origin::Origin;
 use super::super::ports::Port;
 use super::super::releases::{Recipe, Release};
+use super::super::support::origin::Origin;
 use super::super::wait::wait_until;
 use super::host::Host;
 use super::{Cluster, Tools, WorkDir};
@@ -100,7 +100,9 @@ impl Cluster {
         let mut origin_port =
             Port::lease().map_err(Error::io("find a port for", "the download server"))?;
         origin_port.ip = origin;
-        let origin = Origin::start(origin_port.socket(), work_dir.path.join("origin")).await?;
+        let origin = Origin::for_directory(origin_port.socket(), &work_dir.path.join("origin"))
+            .await
+            .map_err(Error::io("serve downloads on", origin_port.socket()))?;
         for host in &hosts {
             let others = hosts.iter().filter(|other| other.name != host.name);
             let peers: Vec<String> = others.map(|other| other.ports.database.address()).collect();

@@ -20,9 +20,9 @@ use tokio::process::Command;
 use super::api::Api;
 use super::clock::Clock;
 use super::error::Error;
-use super::origin::Origin;
 use super::ports::Port;
 use super::releases::{Recipe, Release};
+use super::support::origin::Origin;
 use super::timings::Timings;
 use super::verdict::short_digest;
 

@@ -1,14 +1,17 @@
-//! A download server that can misbehave, for testing how releases are fetched. It writes raw bytes
-//! to the socket, because an HTTP library would not let it truncate a response or send it byte by
-//! byte.
+//! The tests' download server (the origin). It serves a directory, or single files with a chosen
+//! fault. It writes raw bytes to the socket, because an HTTP library would not let it truncate a
+//! response or send it byte by byte.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 /// How the server responds to a GET of a file.
@@ -45,32 +48,58 @@ struct ServerState {
     request_heads: String,
 }
 
+#[derive(Debug)]
+struct Directory {
+    path: PathBuf,
+    bytes_sent: AtomicU64,
+    /// Downloads of files whose name contains this string wait until it changes.
+    blocked_pattern: watch::Sender<Option<String>>,
+}
+
 /// A running download server. Dropping it stops the server.
 #[derive(Debug)]
 pub struct Origin {
     address: SocketAddr,
     state: Arc<Mutex<ServerState>>,
+    directory: Option<Arc<Directory>>,
     task: JoinHandle<()>,
 }
 
 impl Origin {
+    /// Starts a server for the files that are passed to `serve`. It records every request.
     pub async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0")
             .await
             .expect("loopback has a free port");
+        Self::listen(listener, None)
+    }
+
+    /// Creates the directory `path` and serves its files.
+    pub async fn for_directory(address: SocketAddr, path: &Path) -> std::io::Result<Self> {
+        std::fs::create_dir_all(path)?;
+        let listener = TcpListener::bind(address).await?;
+        let directory = Directory {
+            path: path.to_owned(),
+            bytes_sent: AtomicU64::new(0),
+            blocked_pattern: watch::channel(None).0,
+        };
+        Ok(Self::listen(listener, Some(Arc::new(directory))))
+    }
+
+    fn listen(listener: TcpListener, directory: Option<Arc<Directory>>) -> Self {
         let address = listener
             .local_addr()
             .expect("a bound listener has an address");
         let state = Arc::new(Mutex::new(ServerState::default()));
-        let shared = Arc::clone(&state);
+        let shared = (Arc::clone(&state), directory.clone());
         let task = tokio::spawn(async move {
             // Aborting this task drops the set, which closes the connections.
             let mut connections = tokio::task::JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
-                let state = Arc::clone(&shared);
+                let (state, directory) = shared.clone();
                 connections.spawn(async move {
                     // The client is free to disconnect from a bad response.
-                    let _ = respond(stream, &state).await;
+                    let _ = respond(stream, &state, directory.as_deref()).await;
                 });
                 while connections.try_join_next().is_some() {}
             }
@@ -78,6 +107,7 @@ impl Origin {
         Self {
             address,
             state,
+            directory,
             task,
         }
     }
@@ -113,6 +143,36 @@ impl Origin {
         state.request_heads.clone()
     }
 
+    fn directory(&self) -> &Directory {
+        self.directory
+            .as_deref()
+            .expect("the origin serves a directory")
+    }
+
+    /// Returns the path at which to store a file so that it is served as `name`.
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.directory().path.join(name)
+    }
+
+    /// Returns the total size of the files served so far, in bytes.
+    pub fn bytes_sent(&self) -> u64 {
+        self.directory().bytes_sent.load(Ordering::Relaxed)
+    }
+
+    /// Stalls downloads of files whose name contains `pattern`. `None` lets them continue.
+    pub fn block_downloads(&self, pattern: Option<&str>) {
+        self.directory()
+            .blocked_pattern
+            .send_replace(pattern.map(str::to_owned));
+    }
+
+    /// Stops the server and waits until its port is closed.
+    pub async fn stop(mut self) {
+        self.task.abort();
+        // The only expected error is the cancellation.
+        let _ = (&mut self.task).await;
+    }
+
     /// `host:port`
     pub fn address(&self) -> String {
         self.address.to_string()
@@ -125,8 +185,56 @@ impl Drop for Origin {
     }
 }
 
-/// Reads one request, records it, and responds according to the file's `Mode`.
-async fn respond(stream: TcpStream, state: &Mutex<ServerState>) -> std::io::Result<()> {
+impl Directory {
+    /// Serves one file. Paths that could leave the directory get a 404.
+    async fn respond(
+        &self,
+        stream: &mut TcpStream,
+        method: &str,
+        path: &str,
+    ) -> std::io::Result<()> {
+        if !["GET", "HEAD"].contains(&method) {
+            return send_whole(stream, "405 Method Not Allowed", b"").await;
+        }
+        let Some(name) = file_name(path) else {
+            return send_whole(stream, "404 Not Found", b"").await;
+        };
+        let Ok(bytes) = tokio::fs::read(self.path.join(&name)).await else {
+            return send_whole(stream, "404 Not Found", b"").await;
+        };
+        if method == "HEAD" {
+            return send_head(stream, "200 OK", Some(bytes.len())).await;
+        }
+        let is_blocked =
+            |part: &Option<String>| part.as_ref().is_some_and(|part| name.contains(part));
+        let mut pattern = self.blocked_pattern.subscribe();
+        // The wait cannot fail, because `self` holds the sender.
+        let _ = pattern.wait_for(|part| !is_blocked(part)).await;
+        self.bytes_sent
+            .fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        send_whole(stream, "200 OK", &bytes).await
+    }
+}
+
+/// Returns the percent-decoded path of a request without its query, if it is a plain relative path.
+fn file_name(path: &str) -> Option<String> {
+    let mut parts = path.strip_prefix('/')?.split('?').next()?.split('%');
+    let mut bytes = parts.next()?.as_bytes().to_vec();
+    for part in parts {
+        bytes.push(u8::from_str_radix(part.get(..2)?, 16).ok()?);
+        bytes.extend_from_slice(&part.as_bytes()[2..]);
+    }
+    let name = String::from_utf8(bytes).ok()?;
+    let is_plain = name.split('/').all(|part| !["", ".", ".."].contains(&part));
+    is_plain.then_some(name)
+}
+
+/// Reads one request, and responds from the directory or according to the file's `Mode`.
+async fn respond(
+    stream: TcpStream,
+    state: &Mutex<ServerState>,
+    directory: Option<&Directory>,
+) -> std::io::Result<()> {
     let mut stream = BufReader::new(stream);
     let mut request_line = String::new();
     stream.read_line(&mut request_line).await?;
@@ -139,6 +247,10 @@ async fn respond(stream: TcpStream, state: &Mutex<ServerState>) -> std::io::Resu
         Some(rest) => rest.find('/').map_or("/", |slash| &rest[slash..]),
         None => target,
     };
+    if let Some(directory) = directory {
+        let method = request_line.split(' ').next().unwrap_or_default();
+        return directory.respond(stream.get_mut(), method, path).await;
+    }
     let path = path.to_owned();
     let (file, earlier_requests) = {
         let mut state = state.lock().expect("the server state is not poisoned");
