@@ -148,7 +148,7 @@ impl UpdateOrchestrator {
             ..CreatePlan::new(Kind::Update)
         };
         let response: PlanWriteResponse =
-            self.call_blocking(|client| async move { client.post("/plan", &body).await })?;
+            self.call_blocking(|client| async move { client.create_plan(&body).await })?;
         // The response contains either the whole plan or only its ID.
         match response.plan {
             PlanRef::Whole(plan) => Ok((*plan).into()),
@@ -169,7 +169,7 @@ impl UpdateOrchestrator {
             revision: None,
             basis: None,
         };
-        client.post::<PlanWriteResponse>("/execute", &body).await?;
+        client.execute_plan(&body, None).await?;
         wait_for_completion(&client, id).await
     }
 
@@ -182,8 +182,7 @@ impl UpdateOrchestrator {
             skip_rehearsal: self.skip_rehearsal,
         };
         let client = self.client()?;
-        let path = format!("/plans/{id}/rollback");
-        let started: PlanWriteResponse = client.post(&path, &body).await?;
+        let started: PlanWriteResponse = client.roll_back_plan(id, &body).await?;
         wait_for_completion(&client, &started.plan.id().to_string()).await
     }
 
@@ -195,9 +194,8 @@ impl UpdateOrchestrator {
     ///
     /// Returns `unknown_plan` if the plan does not exist.
     pub fn get_plan(&self, id: &str) -> Result<UpdatePlan, Error> {
-        let path = format!("/status/{id}");
         let response: PlanResponse =
-            self.call_blocking(|client| async move { client.get(&path).await })?;
+            self.call_blocking(|client| async move { client.plan_status(id).await })?;
         Ok(response.plan.into())
     }
 
@@ -257,7 +255,7 @@ pub(crate) fn connect(socket: &Path) -> Result<Client, Error> {
 /// Polls a plan until it ends or pauses. Succeeds only if the plan completes.
 async fn wait_for_completion(client: &Client, id: &str) -> Result<(), Error> {
     loop {
-        let PlanResponse { plan, .. } = client.get(&format!("/status/{id}")).await?;
+        let PlanResponse { plan, .. } = client.plan_status(id).await?;
         let failure = match plan.status {
             PlanStatus::Completed => return Ok(()),
             PlanStatus::Pending | PlanStatus::InProgress | PlanStatus::RollingBack => None,

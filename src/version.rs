@@ -40,7 +40,7 @@ pub struct ClusterVersionInfo {
 /// Returns `no_daemon` if the daemon is unreachable, or the daemon's error if it cannot read the
 /// cluster state. An unreachable node is not an error.
 pub async fn cluster_versions() -> Result<ClusterVersionInfo, Error> {
-    let response: nodes::Versions = connect(&control_socket())?.get("/version").await?;
+    let response: nodes::Versions = connect(&control_socket())?.versions().await?;
     let nodes: Vec<_> = response.nodes.into_iter().map(node_version).collect();
     let agree = response.agree && nodes.iter().all(|node| node.version.is_some());
     Ok(ClusterVersionInfo { nodes, agree })

@@ -90,11 +90,11 @@ impl OtaPolicyEvaluator {
         let client = connect(&manager.socket)?;
         let version = manager.version.clone();
         let evaluation = Evaluate { version };
-        let policy = match client.preview("/policies/evaluate", &evaluation).await {
+        let policy = match client.evaluate_activation(&evaluation).await {
             Ok(activation) => activation,
             Err(error) => activation_from_rejection(into_rejection(error)?),
         };
-        let plan = match client.preview("/plans/preview", &request).await {
+        let plan = match client.preview_plan(&request).await {
             Ok(preview) => evaluate_preview(preview),
             Err(error) => activation_from_rejection(into_rejection(error)?),
         };

@@ -19,8 +19,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use aegis_updates_api::WriteOutcome;
-use aegis_updates_api::cache::{CachedValue, Invalidate, PutCacheValue, path};
+use aegis_updates_api::cache::{CachedValue, Invalidate, PutCacheValue};
 use aegis_updates_api::client::Client;
 use aegis_updates_api::snapshots::{
     ProposeSnapshot, Snapshot, SnapshotStatus, Snapshots, StateSnapshotResponse,
@@ -230,7 +229,7 @@ impl MaintenanceService {
             return Err(Error::new("too_many_snapshots", detail));
         }
         let client = self.client()?.with_reason(format!("for {authority}"));
-        let proposed: StateSnapshotResponse = client.post("/snapshots", &body).await?;
+        let proposed: StateSnapshotResponse = client.propose_snapshot(&body).await?;
         *self.proposed.lock().unwrap_or_else(PoisonError::into_inner) = Some(proposed.snapshot.id);
         Ok(())
     }
@@ -356,9 +355,7 @@ impl MaintenanceService {
             epoch: epoch_floor.0,
         };
         let client = self.client()?;
-        client
-            .post::<WriteOutcome>("/cache/invalidations", &body)
-            .await?;
+        client.invalidate_cache(&body).await?;
         Ok(())
     }
 
@@ -393,9 +390,7 @@ impl MaintenanceService {
             value: value.into(),
             epoch: epoch.0,
         };
-        self.client()?
-            .put::<WriteOutcome>(&path(key), &body)
-            .await?;
+        self.client()?.put_cached_value(key, &body).await?;
         Ok(())
     }
 
@@ -413,7 +408,7 @@ impl MaintenanceService {
     }
 
     async fn read_cache_entry(&self, key: &str) -> Result<CachedValue, Error> {
-        Ok(self.client()?.get_linearizable(&path(key)).await?)
+        Ok(self.client()?.cached_value(key).await?)
     }
 
     /// Returns the staging progress of every plan that is active or needs approvals to start.
@@ -440,7 +435,7 @@ impl MaintenanceService {
     }
 
     async fn snapshots(&self) -> Result<Snapshots, Error> {
-        Ok(self.client()?.get("/snapshots").await?)
+        Ok(self.client()?.snapshots().await?)
     }
 
     /// Polls a snapshot until it is committed or aborted. An `id` of `None` selects the newest.

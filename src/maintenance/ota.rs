@@ -118,7 +118,7 @@ impl OtaManager {
             ..self.plan_request(scope)?
         };
         let client = connect(&self.socket)?;
-        let cluster: aegis_updates_api::cluster::Cluster = client.get("/cluster").await?;
+        let cluster: aegis_updates_api::cluster::Cluster = client.cluster().await?;
         let active = cluster.live_plans.len();
         if active >= self.config.max_pending {
             return Err(Error::new(
@@ -126,12 +126,12 @@ impl OtaManager {
                 format!("too many plans are active ({active}); wait for one to finish"),
             ));
         }
-        let created: PlanWriteResponse = client.post("/plan", &request).await?;
+        let created: PlanWriteResponse = client.create_plan(&request).await?;
         // The response contains either the whole plan or only its ID.
         let plan = match created.plan {
             PlanRef::Whole(plan) => *plan,
             PlanRef::Named { id } => {
-                let response: PlanResponse = client.get(&format!("/plans/{id}")).await?;
+                let response: PlanResponse = client.plan(&id).await?;
                 response.plan
             }
         };
@@ -141,7 +141,7 @@ impl OtaManager {
                 revision: None,
                 basis: None,
             };
-            let _: PlanWriteResponse = client.post("/execute", &body).await?;
+            client.execute_plan(&body, None).await?;
         }
         Ok(SessionCompatibilityPlan {
             plan: plan.id.to_string(),

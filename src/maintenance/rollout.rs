@@ -64,10 +64,7 @@ impl MaintenanceService {
                 selection.scope = Some(name.parse::<NodeName>().map_err(unknown)?);
             }
         }
-        let ScopeResponse { scope, .. } = self
-            .client()?
-            .preview("/cluster/scope-status", &selection)
-            .await?;
+        let ScopeResponse { scope, .. } = self.client()?.selection_status(&selection).await?;
         Ok(ScopeStatus {
             residency: scope.residency,
             transition: scope.transition,
@@ -139,7 +136,7 @@ impl MaintenanceService {
     async fn read_plan(&self, id: &str) -> Result<Plan, Error> {
         let unknown = |_| Error::new("unknown_plan", format!("invalid plan ID `{id}`"));
         let id = id.parse::<PlanId>().map_err(unknown)?;
-        let response: PlanResponse = self.client()?.get(&format!("/plans/{id}")).await?;
+        let response: PlanResponse = self.client()?.plan(&id).await?;
         Ok(response.plan)
     }
 }

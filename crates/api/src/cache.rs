@@ -10,17 +10,17 @@ use utoipa::ToSchema;
 use super::snapshots::epoch;
 use crate::schema::CacheKey;
 
-/// Returns the route path for `key`, percent-encoded.
-pub fn path(key: &str) -> String {
+/// Percent-encodes `key` for use in a route's path.
+pub fn encode_key(key: &str) -> String {
     // Unencoded, these two keys would select the routes of the same names.
     match key {
-        "events" => return "/cache/%65vents".to_owned(),
-        "invalidations" => return "/cache/%69nvalidations".to_owned(),
+        "events" => return "%65vents".to_owned(),
+        "invalidations" => return "%69nvalidations".to_owned(),
         _ => {}
     }
     // Form encoding writes a space as `+`, but a path needs `%20`.
     let key = url::form_urlencoded::byte_serialize(key.as_bytes());
-    format!("/cache/{}", key.collect::<String>().replace('+', "%20"))
+    key.collect::<String>().replace('+', "%20")
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]

@@ -413,3 +413,28 @@ pub struct Restorable {
     /// The nodes that would be rolled back, each with the name of its database backup.
     pub backups: BTreeMap<NodeName, String>,
 }
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct Approvals {
+    pub revision: u64,
+    /// The token IDs of the approvers. While the plan is pending, only approvals that are still
+    /// valid are listed.
+    pub approved_by: Vec<String>,
+    /// The total number of approvals required. 0 once the plan has been executed.
+    pub needed: usize,
+    /// The required approvers who have not approved yet. No other approver can substitute for them.
+    pub missing: Vec<String>,
+    /// The statement that an approver reviews and signs. Null if the plan has no release.
+    pub statement: Option<String>,
+    pub stale_ms: Option<u64>,
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Drain {
+    /// How long until the node automatically returns to rotation, such as `2h`.
+    #[schema(value_type = Lifetime)]
+    pub ttl: String,
+    #[schema(value_type = Option<Strategy>)]
+    pub strategy: Option<Value>,
+}

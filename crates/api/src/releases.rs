@@ -198,3 +198,20 @@ pub struct ImportMetadata {
     /// The contents of the files in the repository's `metadata/` directory, by file name.
     pub files: BTreeMap<String, String>,
 }
+
+/// The trusted release repository. Its fields are null if no repository is trusted.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct Roots {
+    pub url: Option<String>,
+    pub product: Option<String>,
+    /// The contents of the pinned `root.json`.
+    pub pinned: Option<String>,
+    /// The version of the newest root that chains from the pinned one.
+    pub version: Option<u64>,
+    pub stale_ms: Option<u64>,
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct ReleaseResponse {
+    pub release: Release,
+}

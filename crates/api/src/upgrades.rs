@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::client::{Client, Error};
+use crate::client::{Client, Error, PlanQuery};
 use crate::cluster::Cluster;
 use crate::plan::{NodeStatus, Plan};
 use crate::plans::{PlanResponse, Plans};
@@ -53,21 +53,24 @@ impl From<&Plan> for UpgradeProgress {
 pub async fn open_plans(client: &Client) -> Result<Plans, Error> {
     // Read the pending plans first, so that one that starts meanwhile is not missed.
     let mut plans = BTreeMap::new();
-    let mut next_page = Some("/plans?status=Pending".to_owned());
-    while let Some(path) = next_page {
-        let page: Plans = client.get(&path).await?;
-        next_page = page
-            .next_cursor
-            .map(|cursor| format!("/plans?status=Pending&cursor={cursor}"));
+    let pending_page = |cursor| PlanQuery {
+        limit: None,
+        status: Some("Pending".to_owned()),
+        cursor,
+    };
+    let mut next_page = Some(pending_page(None));
+    while let Some(query) = next_page {
+        let page = client.plans(&query).await?;
+        next_page = page.next_cursor.map(|cursor| pending_page(Some(cursor)));
         let waiting = page
             .plans
             .into_iter()
             .filter(|plan| plan.approvals_needed > 0);
         plans.extend(waiting.map(|plan| (plan.id, plan)));
     }
-    let cluster: Cluster = client.get("/cluster").await?;
+    let cluster: Cluster = client.cluster().await?;
     for id in cluster.live_plans {
-        let PlanResponse { plan, .. } = client.get(&format!("/plans/{id}")).await?;
+        let PlanResponse { plan, .. } = client.plan(&id).await?;
         plans.insert(plan.id, plan);
     }
     plans.retain(|_, plan| plan.ended_at.is_none());

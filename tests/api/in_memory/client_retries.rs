@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aegis_updates_api::client::{Client, Endpoint, Error, Settings};
 use aegis_updates_api::problem::Problem;
-use aegis_updates_api::{EmptyBody, WriteOutcome};
+use aegis_updates_core::access::principal::Role;
 use aegis_updates_server::http::transport::listen::serve_tcp;
 use axum::http::StatusCode;
 use axum::{Json, Router};
@@ -55,9 +55,7 @@ async fn post_to_failing_stub(codes: &'static [&'static str], timeout: Duration)
         ..Settings::default()
     });
     let client = client.expect("failed to create the client");
-    let outcome = client
-        .post::<WriteOutcome>("/plans/p-1/pause", &EmptyBody {})
-        .await;
+    let outcome = client.pause_plan("p-1").await;
     stop.cancel();
     server_task.await.expect("the server task stops");
     outcome.expect_err("the stub only returns errors")
@@ -114,14 +112,16 @@ async fn frozen_endpoint_leaves_time_for_the_others() {
         ..Settings::default()
     });
     let stop = CancellationToken::new();
-    let router = Router::new().fallback(async || Json(json!({ "changed": true })));
+    let router = Router::new().fallback(async || {
+        Json(json!({ "principal": "second", "role": Role::Operator, "kind": "token" }))
+    });
     let server_task = tokio::spawn(serve_tcp(listener, None, router, stop.clone()));
-    let outcome: WriteOutcome = client
+    let caller = client
         .expect("failed to create the client")
-        .get_plain("/whoami")
+        .whoami()
         .await
         .expect("the second endpoint responds");
-    assert!(outcome.changed);
+    assert_eq!(caller.principal, "second");
     stop.cancel();
     server_task.await.expect("the server task stops");
 }

@@ -6,6 +6,7 @@
 //! The other API tests cover sockets and real members.
 
 mod client_retries;
+mod client_routes;
 mod openapi;
 mod releases;
 mod response_schemas;

@@ -271,7 +271,7 @@ async fn reserved_cache_keys_are_rejected_by_name() {
 async fn clients_can_use_cache_keys_named_like_routes() {
     let server = TestServer::new();
     for key in ["events", "invalidations"] {
-        let path = aegis_updates_api::cache::path(key);
+        let path = format!("/cache/{}", aegis_updates_api::cache::encode_key(key));
         let value = json!({ "value": "YWJj", "epoch": 1 });
         server.send_as_admin("PUT", &path, &value).await;
         let body = server.send_as_admin("GET", &path, &json!({})).await.body;

@@ -3,9 +3,13 @@
 //! The client is configured with one or more members (the cluster's daemons) and fails over to the
 //! next when one is unreachable. Every write except a file upload carries an idempotency key, which
 //! makes retries safe. The client never prints anything.
+//!
+//! This file sends requests. The public methods, one for each route, are in `routes`.
 
 mod error_response;
+mod query;
 mod request;
+mod routes;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,10 +27,12 @@ use tokio_util::io::ReaderStream;
 
 pub use self::error_response::ErrorResponse;
 use self::error_response::read_error_response;
+pub use self::query::{JournalQuery, LogQuery, PlanQuery, UploadQuery};
 use self::request::Request;
+pub use self::routes::{ROUTES, Route};
 use crate::journal::JournalCursor;
 use crate::member::Consistency;
-use crate::{PREFIX, random};
+use crate::{EmptyBody, PREFIX, random};
 
 /// A member that does not accept a connection within this time is treated as unreachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -130,7 +136,7 @@ impl Client {
     /// Sends a GET request with the configured consistency. By default the read is linearizable,
     /// and falls back to the member's local state, with its age in `stale_ms`, if there is no
     /// leader.
-    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
+    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
         let separator = if path.contains('?') { '&' } else { '?' };
         let path_with = |consistency: Consistency| {
             let value = consistency.to_possible_value();
@@ -173,7 +179,7 @@ impl Client {
 
     /// Sends a linearizable read, with no local fallback. Tries every member before reporting that
     /// there is no leader, because one member may just be partitioned from the rest.
-    pub async fn get_linearizable<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
+    async fn get_linearizable<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
         // Do not retry on "no leader": the loop below asks each member once.
         let should_retry =
             |rejection: &ErrorResponse| rejection.is_retryable() && !rejection.is_leaderless();
@@ -194,13 +200,13 @@ impl Client {
 
     /// Sends a GET request without adding a `consistency` parameter, for routes that take none,
     /// such as `/journal` and `/whoami`.
-    pub async fn get_plain<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
+    async fn get_plain<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
         self.call(Request::get(path)).await
     }
 
     /// Sends a POST request that changes nothing, such as a plan preview, and so needs no
     /// idempotency key.
-    pub async fn preview<T: DeserializeOwned>(
+    async fn preview<T: DeserializeOwned>(
         &self,
         path: &str,
         body: &impl Serialize,
@@ -209,7 +215,7 @@ impl Client {
     }
 
     /// Sends a POST request with an idempotency key.
-    pub async fn post<T: DeserializeOwned>(
+    async fn post<T: DeserializeOwned>(
         &self,
         path: &str,
         body: &impl Serialize,
@@ -218,7 +224,7 @@ impl Client {
     }
 
     /// Like `post`, but uses `key`, if given, instead of the configured idempotency key.
-    pub async fn post_keyed<T: DeserializeOwned>(
+    async fn post_keyed<T: DeserializeOwned>(
         &self,
         path: &str,
         body: &impl Serialize,
@@ -228,7 +234,19 @@ impl Client {
         self.call(Request::post(path, body, Some(key))).await
     }
 
-    pub async fn put<T: DeserializeOwned>(
+    async fn post_empty<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
+        self.post_empty_keyed(path, None).await
+    }
+
+    async fn post_empty_keyed<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        key: Option<String>,
+    ) -> Result<T, Error> {
+        self.post_keyed(path, &EmptyBody {}, key).await
+    }
+
+    async fn put<T: DeserializeOwned>(
         &self,
         path: &str,
         body: &impl Serialize,
@@ -236,7 +254,7 @@ impl Client {
         self.write(Method::PUT, path, body).await
     }
 
-    pub async fn patch<T: DeserializeOwned>(
+    async fn patch<T: DeserializeOwned>(
         &self,
         path: &str,
         body: &impl Serialize,
@@ -258,7 +276,7 @@ impl Client {
         self.call(request).await
     }
 
-    pub async fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
+    async fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
         let request = Request {
             method: Method::DELETE,
             key: Some(self.new_idempotency_key()),
@@ -269,11 +287,7 @@ impl Client {
 
     /// Uploads a file to the route `path` on the first member that accepts it. There is no timeout,
     /// because the duration depends on the network.
-    pub async fn send_file<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        file: &Path,
-    ) -> Result<T, Error> {
+    async fn send_file<T: DeserializeOwned>(&self, path: &str, file: &Path) -> Result<T, Error> {
         let read_error = |error: std::io::Error| Error::Setting {
             what: format!("failed to read {}: {error}", file.display()),
         };
@@ -309,18 +323,21 @@ impl Client {
         Err(self.unreachable_error(last_error))
     }
 
-    /// Opens a plan's event stream on the first member that responds, resuming after the cursor
-    /// `after`.
-    pub async fn events(
+    /// Sends a GET request and returns the response with its body unread.
+    async fn open(&self, path: &str) -> Result<Response, Error> {
+        self.open_events(path, None).await
+    }
+
+    /// Opens a stream on the first member that responds, resuming after the cursor `after`.
+    async fn open_events(
         &self,
-        plan: &str,
+        path: &str,
         after: Option<JournalCursor>,
     ) -> Result<Response, Error> {
-        let path = format!("/plans/{plan}/events");
         let mut last_error = String::new();
         for _ in &self.members {
             let Some(member) = self.member() else { break };
-            let mut request = self.request(member, Method::GET, &path);
+            let mut request = self.request(member, Method::GET, path);
             if let Some(after) = after {
                 request = request.header("last-event-id", after.to_string());
             }

@@ -10,7 +10,6 @@
 
 use std::path::PathBuf;
 
-use aegis_updates_api as api;
 use aegis_updates_api::epochs::{Advance, Epochs, ReplaceAdmin};
 use aegis_updates_core::access::replacement::{Replacement, statement};
 use aegis_updates_core::base::base64::Base64;
@@ -96,7 +95,7 @@ fn format_replacements(replacements: &[Replacement]) -> String {
 
 pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
     let client = &session.client;
-    let epochs: Epochs = client.get_linearizable("/epochs").await?;
+    let epochs: Epochs = client.epochs().await?;
     match verbs {
         Verbs::Admin(AdminVerb::Sign {
             old,
@@ -147,9 +146,7 @@ pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
         }
         Verbs::Epoch(EpochVerb::Advance) => {
             let from = epochs.identity;
-            client
-                .post::<api::WriteOutcome>("/epochs/identity", &Advance { from })
-                .await?;
+            client.advance_identity_epoch(&Advance { from }).await?;
             note!("advanced to identity epoch {}", from + 1);
             // Report the scheduled replacements that the new epoch put into effect.
             for due in epochs
@@ -190,9 +187,7 @@ fn validate_replacement(
 /// Submits the signed replacement and reports when it takes effect.
 async fn replace(session: &Session, body: ReplaceAdmin, current_epoch: u64) -> Result<(), Failure> {
     let (client, old, new) = (&session.client, &body.old, &body.new);
-    client
-        .post::<api::WriteOutcome>("/admins/replacements", &body)
-        .await?;
+    client.replace_admin(&body).await?;
     if let Some(effective_epoch) = body.at_epoch.filter(|at| *at > current_epoch) {
         note!(
             "{old} remains an administrator until identity epoch {effective_epoch} (current: {current_epoch})"

@@ -25,9 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Shows the plan, asks for confirmation, signs the approval locally and submits it.
 pub async fn approve(session: &Session, id: &str, key: &Path) -> CommandResult {
-    let path = format!("/plans/{id}");
-    let PlanResponse { plan, .. } = session.client.get(&path).await?;
-    let Cluster { cluster, .. } = session.client.get("/cluster").await?;
+    let PlanResponse { plan, .. } = session.client.plan(id).await?;
+    let Cluster { cluster, .. } = session.client.cluster().await?;
     let release = release(&plan);
     if release.is_none() && plan.approvals_needed == 0 {
         return Err(Failure::usage(format!("plan {id} does not need approval")));
@@ -52,7 +51,7 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> CommandResult {
             }),
             _,
         ) => {
-            let summary: Summary = session.client.get("/summary").await?;
+            let summary: Summary = session.client.summary().await?;
             let running = summary
                 .nodes
                 .iter()
@@ -94,8 +93,7 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> CommandResult {
         revision: plan.revision,
         signature: signature.await.map_err(Failure::usage)?.into(),
     };
-    let path = format!("{path}/approvals");
-    let response: PlanWriteResponse = session.client.post(&path, &body).await?;
+    let response: PlanWriteResponse = session.client.approve_plan(id, &body).await?;
     // The response contains only the plan's ID if the server could not read the plan back.
     if let PlanRef::Whole(plan) = response.plan {
         let (given, needed) = (plan.approved_by.len(), plan.approvals_needed);
@@ -179,7 +177,7 @@ pub async fn wait_for_approval(
 async fn poll_until_approved(session: &Session, id: &str) -> Result<(), Failure> {
     let mut announced: Vec<String> = Vec::new();
     loop {
-        let response: PlanResponse = session.client.get(&format!("/plans/{id}")).await?;
+        let response: PlanResponse = session.client.plan(id).await?;
         let plan = response.plan;
         for name in plan
             .approved_by

@@ -9,7 +9,6 @@ use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
-use aegis_updates_api as api;
 use aegis_updates_api::records::{Records, Restore};
 use aegis_updates_api::snapshots::{ProposeSnapshot, SnapshotStatus};
 use aegis_updates_core::base::format;
@@ -97,7 +96,7 @@ async fn fetch_verified_state(session: &Session) -> Result<Records, Failure> {
                 "failed to take a state snapshot: {why}"
             )));
         }
-        let records: Records = session.client.get_linearizable("/records").await?;
+        let records: Records = session.client.records().await?;
         if records.snapshot == Some(state_snapshot.id) {
             return Ok(records);
         }
@@ -124,7 +123,7 @@ async fn restore(session: &Session, file: &Path) -> Result<(), Failure> {
         backup.cluster
     );
     confirm::yes_no(session, &question)?;
-    let api::WriteOutcome { .. } = session.client.post("/records", &body).await?;
+    session.client.restore_records(&body).await?;
     note!(
         "restored the tokens, scopes, settings, holds, labels, cache epochs and trusted release repository"
     );

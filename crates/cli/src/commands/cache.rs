@@ -7,7 +7,7 @@
 use std::io::IsTerminal as _;
 
 use aegis_updates_api as api;
-use aegis_updates_api::cache::{CachedValue, Invalidate, PutCacheValue, path};
+use aegis_updates_api::cache::{CachedValue, Invalidate, PutCacheValue};
 use aegis_updates_core::base::base64::Base64;
 use aegis_updates_core::journal::family::Family;
 use clap::Subcommand;
@@ -81,7 +81,7 @@ pub async fn run(session: &Session, Verbs::Cache(verb): Verbs) -> CommandResult 
     let client = &session.client;
     match verb {
         CacheVerb::Get { key } => {
-            let response: CachedValue = client.get_linearizable(&path(&key)).await?;
+            let response: CachedValue = client.cached_value(&key).await?;
             output::print_fields(session.globals.output, &response, &response, CACHED);
             if response.value.is_none() {
                 note!("no valid value is cached for {key} on this member");
@@ -93,7 +93,7 @@ pub async fn run(session: &Session, Verbs::Cache(verb): Verbs) -> CommandResult 
                 value: value.into_bytes().into(),
                 epoch,
             };
-            let api::WriteOutcome { changed } = client.put(&path(&key), &body).await?;
+            let api::WriteOutcome { changed } = client.put_cached_value(&key, &body).await?;
             if !changed {
                 note!(
                     "{key} was not stored: a newer value exists, or cache epoch {epoch} was invalidated"
@@ -102,7 +102,7 @@ pub async fn run(session: &Session, Verbs::Cache(verb): Verbs) -> CommandResult 
             }
         }
         CacheVerb::Valid { key, epoch } => {
-            let response: CachedValue = client.get_linearizable(&path(&key)).await?;
+            let response: CachedValue = client.cached_value(&key).await?;
             let floor = response.floor;
             if epoch < floor {
                 note!("no: values of {key} are valid from cache epoch {floor}");
@@ -115,7 +115,7 @@ pub async fn run(session: &Session, Verbs::Cache(verb): Verbs) -> CommandResult 
         CacheVerb::Invalidate { keys, epoch, .. } => {
             confirm_large_jump(session, &keys, epoch).await?;
             let body = Invalidate { keys, epoch };
-            let api::WriteOutcome { changed } = client.post("/cache/invalidations", &body).await?;
+            let api::WriteOutcome { changed } = client.invalidate_cache(&body).await?;
             if changed {
                 note!("invalidated values from before cache epoch {epoch} on every member")
             } else {
@@ -134,7 +134,7 @@ async fn confirm_large_jump(session: &Session, keys: &[String], epoch: u64) -> R
     }
     // A key that was never invalidated has the floor of the whole cache.
     let key = keys.first().map_or("aegis-updates floor", String::as_str);
-    let CachedValue { floor, .. } = session.client.get_linearizable(&path(key)).await?;
+    let CachedValue { floor, .. } = session.client.cached_value(key).await?;
     if epoch <= floor.saturating_mul(2).saturating_add(1_000_000) {
         return Ok(());
     }

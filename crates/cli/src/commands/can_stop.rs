@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use aegis_updates_api::client::Error;
 use aegis_updates_api::cluster::Cluster;
-use aegis_updates_api::nodes::NodeResponse;
 use aegis_updates_api::plans::{PlanResponse, Preview};
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::plans::gates::Gate;
@@ -65,11 +64,11 @@ pub async fn can_stop(session: &Session, node: &str, wait: bool) -> CommandResul
 /// operator's temporary block on updates, is ignored.
 async fn blocking_reason(session: &Session, node: &str) -> Result<Option<String>, Error> {
     // Fails with HTTP 404 if the node does not exist.
-    let _: NodeResponse = session.client.get(&format!("/nodes/{node}")).await?;
+    session.client.node(node).await?;
     // Check the active plans for a drain. A drain of another node blocks this one.
-    let Cluster { live_plans, .. } = session.client.get("/cluster").await?;
+    let Cluster { live_plans, .. } = session.client.cluster().await?;
     for plan_id in live_plans {
-        let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{plan_id}")).await?;
+        let PlanResponse { plan, .. } = session.client.plan(&plan_id).await?;
         if plan.is_drained()
             && plan
                 .nodes
@@ -92,7 +91,7 @@ async fn blocking_reason(session: &Session, node: &str) -> Result<Option<String>
         Millis::seconds(600),
         serde_json::json!({ "allow_downtime": true }),
     );
-    let mut preview: Preview = session.client.preview("/plans/preview", &body).await?;
+    let mut preview: Preview = session.client.preview_plan(&body).await?;
     preview.blocked.retain(|blocked| blocked.gate != Gate::Hold);
     let blockers = roll::blocking_reasons(&preview);
     Ok((!blockers.is_empty()).then(|| blockers.join("\n  ")))

@@ -8,7 +8,6 @@
 use std::path::{Path, PathBuf};
 
 use aegis_updates_api as api;
-use aegis_updates_api::EmptyBody;
 use aegis_updates_api::cluster::{
     Cluster, Finalize, Finalized, Member, MemberAddressRequest, Members, ProvidedCa, ReplaceCa,
     ReplaceMemberRequest, SettingsRequest, TransferLeaderRequest,
@@ -229,7 +228,7 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> CommandResul
         ClusterVerb::Show => show(session, CLUSTER).await?,
         ClusterVerb::Leader => show(session, LEADER).await?,
         ClusterVerb::Members => {
-            let response: Members = client.get("/cluster/members").await?;
+            let response: Members = client.members().await?;
             output::print_rows(
                 session.globals.output,
                 &response,
@@ -240,14 +239,12 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> CommandResul
         }
         ClusterVerb::Transfer { node } => {
             let body = TransferLeaderRequest { to: node };
-            client
-                .post::<api::WriteOutcome>("/cluster/leader", &body)
-                .await?;
+            client.transfer_leader(&body).await?;
             note!("transferred leadership to {}", body.to);
         }
         ClusterVerb::Moved { node, peer } => update_address(session, &node, peer).await?,
         ClusterVerb::Promote { node } => {
-            change_role(session, &node, "promote").await?;
+            client.promote_member(&node).await?;
             note!("promoted {node} to voter");
         }
         ClusterVerb::Demote { node } => {
@@ -257,7 +254,7 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> CommandResul
                 &format!("{node} will be demoted to learner and stop voting."),
             )
             .await?;
-            change_role(session, &node, "demote").await?;
+            client.demote_member(&node).await?;
             note!("demoted {node} to learner");
         }
         ClusterVerb::Replace { old, new } => {
@@ -269,8 +266,7 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> CommandResul
                 &format!("{node} will be removed from the cluster."),
             )
             .await?;
-            let path = format!("/cluster/members/{node}");
-            client.delete::<api::WriteOutcome>(&path).await?;
+            client.remove_member(&node).await?;
             print_removal_hints(&node);
         }
         ClusterVerb::Set(settings) => set(session, settings).await?,
@@ -287,13 +283,13 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> CommandResul
             confirm::by_name(session, message).await?;
             let version = to.map(aegis_updates_core::base::version::Cluster);
             let body = Finalize { version };
-            let finalized: Finalized = client.post("/cluster/finalize", &body).await?;
+            let finalized: Finalized = client.finalize(&body).await?;
             note!("the cluster version is {}", finalized.version);
         }
         ClusterVerb::JoinToken { ttl, reusable } => {
             let ttl = ttl.map(|ttl| ttl.to_string());
             let body = CreateJoinToken { ttl, reusable };
-            let token = client.post("/cluster/join-tokens", &body).await?;
+            let token = client.create_join_token(&body).await?;
             super::token::print_secret(session, &token);
         }
     }
@@ -301,7 +297,7 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> CommandResul
 }
 
 async fn show(session: &Session, columns: &[Column<Cluster>]) -> Result<(), Failure> {
-    let response: Cluster = session.client.get("/cluster").await?;
+    let response: Cluster = session.client.cluster().await?;
     output::print_fields(session.globals.output, &response, &response, columns);
     output::warn_if_stale(response.stale_ms);
     Ok(())
@@ -317,10 +313,9 @@ async fn set(session: &Session, settings: Settings) -> Result<(), Failure> {
         snapshot_every: settings.snapshot_every,
         snapshot_approvals: settings.snapshot_approvals,
     };
-    let path = "/cluster/settings";
-    let api::WriteOutcome { changed } = session.client.post(path, &body).await?;
+    let api::WriteOutcome { changed } = session.client.change_settings(&body).await?;
     output::print_for_programs(session.globals.output, &api::WriteOutcome { changed });
-    let cluster: Cluster = session.client.get("/cluster").await?;
+    let cluster: Cluster = session.client.cluster().await?;
     let Some(current) = cluster.settings else {
         return Ok(());
     };
@@ -378,7 +373,7 @@ async fn rotate_ca(
     let body = ReplaceCa {
         ca: provided_ca.transpose()?,
     };
-    let api::WriteOutcome { changed } = session.client.post("/cluster/ca", &body).await?;
+    let api::WriteOutcome { changed } = session.client.replace_ca(&body).await?;
     if changed {
         note!("CA rotation started; it completes automatically once every member uses the new CA")
     } else {
@@ -400,11 +395,7 @@ async fn replace(session: &Session, body: ReplaceMemberRequest) -> Result<(), Fa
     let ReplaceMemberRequest { old, new } = &body;
     let message = format!("{old} will be removed from the cluster and replaced with {new}.");
     confirm::by_name(session, &message).await?;
-    let path = "/cluster/replacements";
-    session
-        .client
-        .post::<api::WriteOutcome>(path, &body)
-        .await?;
+    session.client.replace_member(&body).await?;
     note!("replaced {old} with {new}");
     print_removal_hints(old);
     Ok(())
@@ -412,25 +403,9 @@ async fn replace(session: &Session, body: ReplaceMemberRequest) -> Result<(), Fa
 
 /// Gives the connected member the new address of another member.
 async fn update_address(session: &Session, node: &str, peer: String) -> Result<(), Failure> {
-    let (path, body) = (
-        format!("/cluster/members/{node}/address"),
-        MemberAddressRequest { peer },
-    );
-    session
-        .client
-        .post::<api::WriteOutcome>(&path, &body)
-        .await?;
+    let body = MemberAddressRequest { peer };
+    session.client.set_member_address(node, &body).await?;
     note!("this member now connects to {node} at {}", body.peer);
-    Ok(())
-}
-
-/// Changes a member's role. `action` is `promote` or `demote`.
-async fn change_role(session: &Session, node: &str, action: &str) -> Result<(), Failure> {
-    let path = format!("/cluster/members/{node}/{action}");
-    session
-        .client
-        .post::<api::WriteOutcome>(&path, &EmptyBody {})
-        .await?;
     Ok(())
 }
 

@@ -21,7 +21,7 @@ pub async fn status(session: &Session, summary: &Summary) -> Value {
     if let Ok((_, plan)) = current_plan(session).await {
         add_missing(&mut document, json!({ "plan": plan }));
     }
-    if let Ok(Nodes { nodes, .. }) = session.client.get("/nodes").await {
+    if let Ok(Nodes { nodes, .. }) = session.client.nodes().await {
         for node in nodes {
             let index = summary.nodes.iter().position(|row| row.node == node.node);
             if let Some(index) = index {
@@ -55,7 +55,7 @@ pub async fn explain(session: &Session, summary: &Summary) -> Value {
 }
 
 async fn current_plan(session: &Session) -> Result<(Cluster, Option<Plan>), Failure> {
-    let cluster: Cluster = session.client.get("/cluster").await?;
+    let cluster: Cluster = session.client.cluster().await?;
     let plan = plan::active_or_newest(session, &cluster).await?;
     Ok((cluster, plan))
 }

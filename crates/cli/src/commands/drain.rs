@@ -3,12 +3,11 @@
 
 use std::time::Duration;
 
-use aegis_updates_api::EmptyBody;
 use aegis_updates_api::client::Error;
 use aegis_updates_api::derive_request::strategy_json;
 use aegis_updates_api::nodes::{NodeResponse, Undrain};
 use aegis_updates_api::plan::{Plan, PlanStatus};
-use aegis_updates_api::plans::{CreatePlan, PlanWriteResponse, Preview};
+use aegis_updates_api::plans::{CreatePlan, Preview};
 use aegis_updates_core::base::duration::{Millis, format_duration};
 use aegis_updates_core::plans::spec::Kind;
 use clap::Args;
@@ -62,9 +61,11 @@ pub async fn drain(session: &Session, args: DrainArgs) -> CommandResult {
     // another caller, so leave it unchanged.
     if !args.wait && is_drained(session, &node).await? {
         // An undrain with a delay only moves the deadline.
-        let path = format!("/nodes/{node}/undrain");
         let after = Some(duration.to_string());
-        let _: PlanWriteResponse = session.client.post(&path, &Undrain { after }).await?;
+        session
+            .client
+            .undrain_node_after(&node, &Undrain { after })
+            .await?;
         note!(
             "{node} will stay drained for another {}",
             format_duration(duration.0)
@@ -83,7 +84,7 @@ pub async fn drain(session: &Session, args: DrainArgs) -> CommandResult {
         ));
     }
     // Fail now if the node does not exist, instead of waiting indefinitely.
-    let _: NodeResponse = session.client.get(&format!("/nodes/{node}")).await?;
+    session.client.node(&node).await?;
     let (started, mut last_reason) = (Instant::now(), None);
     loop {
         // Retry if a safety check blocks the preview (`NotConfirmed`) or another plan started
@@ -111,7 +112,7 @@ pub async fn drain(session: &Session, args: DrainArgs) -> CommandResult {
 
 /// Returns whether the current plan is a drain of this node that has not ended.
 async fn is_drained(session: &Session, node: &str) -> Result<bool, Failure> {
-    let cluster = session.client.get("/cluster").await?;
+    let cluster = session.client.cluster().await?;
     let current = plan::active_or_newest(session, &cluster).await?;
     let drain = current.filter(|plan| plan.kind == Kind::Drain && plan.ended_at.is_none());
     Ok(drain.is_some_and(|plan| {
@@ -144,14 +145,12 @@ fn describe_preview(preview: &Preview, node: &str, duration: Millis) -> Result<S
 
 /// Ends a drain and follows the plan until the node is back in rotation.
 pub async fn undrain(session: &Session, node: &str) -> CommandResult {
-    let path = format!("/nodes/{node}/undrain");
-    let outcome =
-        watch::post_and_watch(session, &path, &EmptyBody {}, |_| PlanStatus::Completed).await;
+    let request = session.client.undrain_node(node);
+    let outcome = watch::post_and_watch(session, request, |_| PlanStatus::Completed).await;
     // The leader learns of the node's readiness shortly after the plan ends. Wait for that, so that
     // the next command does not show the node as still drained.
-    let path = format!("/nodes/{node}");
     for _ in 0..POLL_ATTEMPTS {
-        let response: NodeResponse = session.client.get(&path).await?;
+        let response: NodeResponse = session.client.node(node).await?;
         if response.node.ready != Some(false) && response.node.drained != Some(true) {
             break;
         }

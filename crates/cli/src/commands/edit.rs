@@ -80,13 +80,12 @@ pub async fn edit(session: &Session, args: EditArgs) -> CommandResult {
             "nothing to edit: specify a change, such as `--url URL` or `--verify-deadline 10m`";
         return Err(Failure::usage(message));
     }
-    let path = format!("/plans/{}", plan::resolve_id(session, args.plan).await?);
-    let revisions_path = format!("{path}/revisions");
+    let id = plan::resolve_id(session, args.plan).await?;
     // Note the current revision, to detect whether the request adds an edit.
-    let before: Revisions = session.client.get(&revisions_path).await?;
-    let response: PlanWriteResponse = session.client.patch(&path, &body).await?;
+    let before: Revisions = session.client.plan_revisions(&id).await?;
+    let response: PlanWriteResponse = session.client.edit_plan(&id, &body).await?;
     // The edit has been applied, so a failure to read the revisions is not an error.
-    if let Ok(Revisions { edits, .. }) = session.client.get(&revisions_path).await {
+    if let Ok(Revisions { edits, .. }) = session.client.plan_revisions(&id).await {
         match edits.last().filter(|edit| edit.revision > before.revision) {
             Some(edit) => note!("edited: {}", edit.changes.join(", ")),
             None => note!("no change: the plan already has these settings"),
@@ -105,8 +104,7 @@ pub async fn edit(session: &Session, args: EditArgs) -> CommandResult {
 
 /// Lists the recent edits of a plan.
 pub async fn edits(session: &Session, id: &str) -> CommandResult {
-    let path = format!("/plans/{id}/revisions");
-    let response: Revisions = session.client.get(&path).await?;
+    let response: Revisions = session.client.plan_revisions(id).await?;
     match session.globals.output {
         Format::Table if response.edits.is_empty() => note!("{id} has not been edited"),
         format => output::print_rows(format, &response, &response.edits, EDITS),
@@ -140,7 +138,7 @@ pub async fn compare(session: &Session, plans: [&str; 2]) -> CommandResult {
 
 /// Returns what was requested for a plan, as a flat map of fields.
 async fn requested_fields(session: &Session, id: &str) -> Result<BTreeMap<String, Value>, Failure> {
-    let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    let PlanResponse { plan, .. } = session.client.plan(id).await?;
     // No `..`: a new field must be either compared or listed as not requested.
     let Plan {
         kind,

@@ -8,10 +8,9 @@ use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write as _, stderr, stdin, stdout};
 use std::sync::{Mutex, PoisonError};
 
-use aegis_updates_api::EmptyBody;
 use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::plan::{NodeStatus, Plan, PlanNode, PlanStatus};
-use aegis_updates_api::plans::{CreatePlan, PlanResponse, PlanWriteResponse};
+use aegis_updates_api::plans::{CreatePlan, PlanResponse};
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::base::version;
 use aegis_updates_core::journal::fact::Fact;
@@ -43,7 +42,7 @@ pub(super) async fn can_review(session: &Session, body: &CreatePlan) -> Result<b
     {
         return Ok(false);
     }
-    let cluster: Cluster = session.client.get("/cluster").await?;
+    let cluster: Cluster = session.client.cluster().await?;
     let is_supported = cluster.version >= version::Cluster::THIRD;
     if !is_supported {
         note!(
@@ -135,8 +134,11 @@ pub(super) async fn watch_and_review(session: &Session, id: &str) -> CommandResu
         // The request that created the plan has used the key from `--idempotency-key`.
         let key = session.globals.idempotency_key.as_ref();
         let key = key.map(|key| format!("{key}-{action}"));
-        let path = format!("/plans/{id}/{action}");
-        let _: PlanWriteResponse = session.client.post_keyed(&path, &EmptyBody {}, key).await?;
+        if is_confirmed {
+            session.client.resume_plan_keyed(id, key).await?;
+        } else {
+            session.client.cancel_plan_keyed(id, key).await?;
+        }
     } else {
         note!("your reply was not applied, because {id} was resumed or ended in the meantime");
     }
@@ -144,7 +146,7 @@ pub(super) async fn watch_and_review(session: &Session, id: &str) -> CommandResu
 }
 
 async fn fetch(session: &Session, id: &str) -> Result<Plan, Failure> {
-    let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    let PlanResponse { plan, .. } = session.client.plan(id).await?;
     Ok(plan)
 }
 

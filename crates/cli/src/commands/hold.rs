@@ -42,9 +42,7 @@ pub async fn run(session: &Session, verb: HoldVerb) -> Result<(), Failure> {
                 return Err(Failure::usage(message));
             }
             let ttl = lasts.to_string();
-            client
-                .post::<api::WriteOutcome>("/holds", &HoldRequest { ttl })
-                .await?;
+            client.place_hold(&HoldRequest { ttl }).await?;
             note!(
                 "rolls are on hold for {lasts}. To end the hold sooner, run `aegis-updates cluster release-hold`"
             );
@@ -58,19 +56,11 @@ pub async fn run(session: &Session, verb: HoldVerb) -> Result<(), Failure> {
 async fn release(session: &Session, all: bool, owner: Option<String>) -> Result<(), Failure> {
     let client = &session.client;
     let outcome: api::WriteOutcome = match &owner {
-        Some(owner) => {
-            // Percent-encode every byte, because an operator's name can contain any character.
-            let encoded: String = owner.bytes().map(|byte| format!("%{byte:02X}")).collect();
-            client.delete(&format!("/holds/{encoded}")).await?
-        }
-        None => {
-            client
-                .post("/holds/release", &ReleaseHoldRequest { all })
-                .await?
-        }
+        Some(owner) => client.release_hold_of(owner).await?,
+        None => client.release_holds(&ReleaseHoldRequest { all }).await?,
     };
     // Report the result together with the holds that remain.
-    let Holds { holds, .. } = client.get("/holds").await?;
+    let Holds { holds, .. } = client.holds().await?;
     let remaining_owners: Vec<&str> = holds.iter().map(|hold| hold.id.as_str()).collect();
     match (outcome.changed, remaining_owners.is_empty()) {
         (true, true) => note!("hold released; rolls are allowed again"),

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aegis_updates_api as api;
-use aegis_updates_api::client::Error;
+use aegis_updates_api::client::{Error, JournalQuery};
 use aegis_updates_api::journal::{Journal, JournalCursor, PruneJournal, Record};
 use aegis_updates_api::snapshots::{Snapshot, Snapshots};
 use aegis_updates_api::timestamp::{Moment, wall_ms};
@@ -19,7 +19,6 @@ use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::journal::family::Family;
 use clap::{Args, Subcommand};
 use tokio::time::sleep;
-use url::form_urlencoded;
 
 use super::journal_export::{ExportedSnapshot, verify_export};
 use crate::args::Format;
@@ -194,13 +193,11 @@ async fn page(
     params: Params,
     after: Option<JournalCursor>,
 ) -> Result<Journal, Error> {
-    let mut query = form_urlencoded::Serializer::new(String::new());
-    query.extend_pairs(params);
-    if let Some(after) = after {
-        query.append_pair("cursor", &after.to_string());
-    }
-    let path = format!("/journal?{}", query.finish());
-    session.client.get_plain(&path).await
+    let query = JournalQuery {
+        params,
+        cursor: after,
+    };
+    session.client.journal(&query).await
 }
 
 /// Returns the position of the journal's current end.
@@ -354,7 +351,7 @@ fn verify(path: &Path) -> CommandResult {
 /// `keep` older than the latest snapshot.
 async fn prune(session: &Session, path: &Path, keep: Millis) -> CommandResult {
     // Collect the chain hashes of the state snapshots that are old enough.
-    let response: Snapshots = session.client.get("/snapshots").await?;
+    let response: Snapshots = session.client.snapshots().await?;
     let ended = |snapshot: &Snapshot| snapshot.ended_at.as_deref().and_then(wall_ms);
     let newest_ms = response.snapshots.iter().filter_map(ended).max();
     let cutoff_ms = newest_ms.unwrap_or_default().saturating_sub(keep.0);
@@ -384,7 +381,7 @@ async fn prune(session: &Session, path: &Path, keep: Millis) -> CommandResult {
         return Ok(Exit::Refused);
     };
     let body = PruneJournal { chain };
-    let api::WriteOutcome { changed } = session.client.post("/journal/prune", &body).await?;
+    let api::WriteOutcome { changed } = session.client.prune_journal(&body).await?;
     if changed {
         note!(
             "pruned the journal; keep {}, because the members no longer have the pruned records",

@@ -62,7 +62,7 @@ const VERIFIED: &[Column<JournalVerification>] = columns![JournalVerification: "
 
 /// Asks the connected member to verify its own journal, and prints the result.
 pub async fn verify_on_member(session: &Session) -> CommandResult {
-    let verification: JournalVerification = session.client.get("/journal/verify").await?;
+    let verification: JournalVerification = session.client.verify_journal().await?;
     let JournalVerification {
         node,
         records,

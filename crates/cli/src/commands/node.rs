@@ -8,7 +8,7 @@
 use std::path::PathBuf;
 
 use aegis_updates_api as api;
-use aegis_updates_api::EmptyBody;
+use aegis_updates_api::client::LogQuery;
 use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::nodes::{DatabaseLog, LabelNode, Node, NodeResponse, Nodes, ReleaseSlot};
 use aegis_updates_api::plan::{Direction, PlanStatus};
@@ -191,12 +191,12 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> CommandResult {
     let (client, format) = (&session.client, session.globals.output);
     match verb {
         NodeVerb::List => {
-            let response: Nodes = client.get("/nodes").await?;
+            let response: Nodes = client.nodes().await?;
             output::print_rows(format, &response, &response.nodes, NODES);
             output::warn_if_stale(response.stale_ms);
         }
         NodeVerb::Show { node } => {
-            let response: NodeResponse = client.get(&format!("/nodes/{node}")).await?;
+            let response: NodeResponse = client.node(&node).await?;
             output::print_fields(format, &response, &response.node, NODE);
             output::warn_if_stale(response.stale_ms);
         }
@@ -211,11 +211,8 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> CommandResult {
         NodeVerb::Undrain { node } => return undrain(session, &node).await,
         NodeVerb::Arm { nodes, all } => arm(session, nodes, all).await?,
         NodeVerb::Accept { node } => {
-            let path = format!("/nodes/{node}/clear");
-            client
-                .post::<api::WriteOutcome>(&path, &EmptyBody {})
-                .await?;
-            let response: NodeResponse = client.get(&format!("/nodes/{node}")).await?;
+            client.accept_drift(&node).await?;
+            let response: NodeResponse = client.node(&node).await?;
             let Node {
                 digest, installed, ..
             } = response.node;
@@ -238,8 +235,7 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> CommandResult {
                 "Let {node} serve clients, even on a release that the other nodes do not run?"
             );
             confirm::yes_no(session, &question)?;
-            let path = format!("/nodes/{node}/mark-up");
-            let api::WriteOutcome { changed } = client.post(&path, &EmptyBody {}).await?;
+            let api::WriteOutcome { changed } = client.mark_up(&node).await?;
             if changed {
                 note!("{node} is no longer marked down");
             } else {
@@ -255,9 +251,8 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> CommandResult {
             );
             // `by_name` asks the user to confirm by typing the cluster's name.
             confirm::by_name(session, &message).await?;
-            let path = format!("/nodes/{node}/release-slot");
             let body = ReleaseSlot { host_is_off };
-            client.post::<api::WriteOutcome>(&path, &body).await?;
+            client.release_slot(&node, &body).await?;
             note!("released the slot of {node}");
         }
     }
@@ -266,14 +261,13 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> CommandResult {
 
 async fn arm(session: &Session, mut nodes: Vec<String>, all: bool) -> Result<(), Failure> {
     if all {
-        let response: Nodes = session.client.get_linearizable("/nodes").await?;
+        let response: Nodes = session.client.nodes_linearizable().await?;
         let observe_only = response.nodes.iter().filter(|node| node.watched);
         nodes.extend(observe_only.map(|node| node.node.to_string()));
     }
     let mut armed = Vec::new();
     for node in nodes {
-        let path = format!("/nodes/{node}/arm");
-        let api::WriteOutcome { changed } = session.client.post(&path, &EmptyBody {}).await?;
+        let api::WriteOutcome { changed } = session.client.arm_node(&node).await?;
         if changed {
             note!("armed {node}; plans can now act on it");
             armed.push(node);
@@ -298,8 +292,7 @@ async fn mark_down(session: &Session, node: &str) -> Result<(), Failure> {
          restart its database. Mark it down?"
     );
     confirm::yes_no(session, &question)?;
-    let path = format!("/nodes/{node}/mark-down");
-    let _: api::WriteOutcome = session.client.post(&path, &EmptyBody {}).await?;
+    session.client.mark_down(node).await?;
     note!(
         "{node} is marked down. When it returns, it stays out of rotation until it runs the cluster's release"
     );
@@ -333,18 +326,17 @@ async fn label(
     }
     let (client, format) = (&session.client, session.globals.output);
     let Some(node) = node else {
-        let response: Nodes = client.get("/nodes").await?;
+        let response: Nodes = client.nodes().await?;
         output::print_rows(format, &response, &response.nodes, LABELS);
         return Ok(());
     };
     if !label_args.is_empty() {
-        let path = format!("/nodes/{node}/labels");
-        let api::WriteOutcome { changed } = client.post(&path, &body).await?;
+        let api::WriteOutcome { changed } = client.label_node(&node, &body).await?;
         if !changed {
             note!("no change: the labels are already as requested");
         }
     }
-    let response: NodeResponse = client.get(&format!("/nodes/{node}")).await?;
+    let response: NodeResponse = client.node(&node).await?;
     output::print_rows(
         format,
         &response,
@@ -355,8 +347,8 @@ async fn label(
 }
 
 async fn logs(session: &Session, node: &str, lines: usize) -> Result<(), Failure> {
-    let path = format!("/nodes/{node}/logs?limit={lines}");
-    let log: DatabaseLog = session.client.get_plain(&path).await?;
+    let query = LogQuery { limit: lines };
+    let log: DatabaseLog = session.client.node_logs(node, &query).await?;
     match session.globals.output {
         Format::Table | Format::Name => log.lines.iter().for_each(|line| output::line(line)),
         format => output::print_document(format, &log),
@@ -367,8 +359,7 @@ async fn logs(session: &Session, node: &str, lines: usize) -> Result<(), Failure
 /// Retries a node, resumes its plan if it is paused, and follows the plan.
 async fn retry(session: &Session, node: &str, plan_id: Option<String>) -> CommandResult {
     let id = plan::resolve_id(session, plan_id).await?;
-    let path = format!("/plans/{id}/nodes/{node}/retry");
-    let response: PlanWriteResponse = session.client.post(&path, &EmptyBody {}).await?;
+    let response: PlanWriteResponse = session.client.retry_node(&id, node).await?;
     match response.plan {
         PlanRef::Whole(plan) if plan.status == PlanStatus::Paused => {
             // `false`: do not detach, but follow the plan.
@@ -381,14 +372,14 @@ async fn retry(session: &Session, node: &str, plan_id: Option<String>) -> Comman
 /// Skips a node. Asks for confirmation if the node is reachable and in progress, because a skipped
 /// node is no longer rolled back automatically if it fails.
 async fn skip(session: &Session, node: &str, plan_id: Option<String>) -> CommandResult {
-    let Cluster { live_plans, .. } = session.client.get("/cluster").await?;
+    let Cluster { live_plans, .. } = session.client.cluster().await?;
     if plan_id.is_none() && live_plans.is_empty() {
         return Err(Failure::NotConfirmed(format!(
             "no plan is active, so there is no need to skip {node}"
         )));
     }
     let id = plan::resolve_id(session, plan_id).await?;
-    let response: NodeResponse = session.client.get(&format!("/nodes/{node}")).await?;
+    let response: NodeResponse = session.client.node(node).await?;
     if response.node.in_hand && response.node.reachable {
         let question = format!(
             "{node} is in progress and out of service. If you skip it, it stays on the release that it runs now, even if it is \
@@ -396,6 +387,5 @@ async fn skip(session: &Session, node: &str, plan_id: Option<String>) -> Command
         );
         confirm::yes_no(session, &question)?;
     }
-    let path = format!("nodes/{node}/skip");
-    plan::post_action(session, &id, &path, &EmptyBody {}).await
+    plan::print_outcome(session, &session.client.skip_node(&id, node).await?).await
 }

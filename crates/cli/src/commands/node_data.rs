@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::nodes::{DataCopies, DataCopy, NodeResponse};
-use aegis_updates_api::{EmptyBody, WriteOutcome};
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::data::copy::{CopyId, CopyKind};
 use aegis_updates_core::data::status::LostData;
@@ -35,8 +35,7 @@ pub async fn delete_copy(session: &Session, node: &str, id: &CopyId) -> Result<(
     let copy = describe_copy(session, node, id).await?;
     let question = format!("Delete {copy}? No rollback or restore can use it afterwards.");
     confirm::yes_no(session, &question)?;
-    let path = format!("/nodes/{node}/copies/{id}");
-    let outcome: WriteOutcome = session.client.delete(&path).await?;
+    let outcome: WriteOutcome = session.client.delete_data_copy(node, id).await?;
     note!("deleted copy {id} on {node}");
     output::print_for_programs(session.globals.output, &outcome);
     Ok(())
@@ -56,10 +55,9 @@ pub async fn describe_copy(session: &Session, node: &str, id: &CopyId) -> Result
 }
 
 pub async fn acknowledge_loss(session: &Session, node: &str) -> Result<(), Failure> {
-    let (client, path) = (&session.client, format!("/nodes/{node}"));
-    let before: NodeResponse = client.get_linearizable(&path).await?;
-    let path = format!("{path}/acknowledge-loss");
-    let outcome: WriteOutcome = client.post(&path, &EmptyBody {}).await?;
+    let client = &session.client;
+    let before: NodeResponse = client.node_linearizable(node).await?;
+    let outcome: WriteOutcome = client.acknowledge_loss(node).await?;
     if outcome.changed {
         let losses = describe_losses(&before.node.losses);
         note!("acknowledged the loss on {node}: {losses}");
@@ -82,8 +80,7 @@ pub fn describe_models(models: &BTreeSet<String>) -> String {
 }
 
 async fn fetch_copies(session: &Session, node: &str) -> Result<DataCopies, Failure> {
-    let path = format!("/nodes/{node}/copies");
-    Ok(session.client.get_plain(&path).await?)
+    Ok(session.client.data_copies(node).await?)
 }
 
 const fn describe_kind(kind: CopyKind) -> &'static str {

@@ -107,8 +107,8 @@ pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
 
 /// Runs `status --verbose`: prints tables for the cluster, its nodes and the current plan.
 async fn print_verbose_status(session: &Session) -> CommandResult {
-    let cluster: Cluster = session.client.get("/cluster").await?;
-    let Nodes { nodes, .. } = session.client.get("/nodes").await?;
+    let cluster: Cluster = session.client.cluster().await?;
+    let Nodes { nodes, .. } = session.client.nodes().await?;
     let plan = plan::active_or_newest(session, &cluster).await?;
     let document = VerboseStatus {
         cluster: &cluster,
@@ -173,7 +173,7 @@ fn print_upgrade(upgrade: &UpgradeProgress) {
 }
 
 async fn version(session: &Session) -> CommandResult {
-    let response: Versions = session.client.get("/version").await?;
+    let response: Versions = session.client.versions().await?;
     output::print_rows(session.globals.output, &response, &response.nodes, VERSIONS);
     if session.globals.output == Format::Table {
         let agreement = if response.agree {

@@ -6,7 +6,7 @@
 
 use std::path::PathBuf;
 
-use aegis_updates_api::EmptyBody;
+use aegis_updates_api::client::PlanQuery;
 use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::plan::{Direction, NodeStatus, Plan, PlanNode, PlanStatus};
 use aegis_updates_api::plans::{Execute, PlanRef, PlanResponse, PlanWriteResponse, Plans, Resume};
@@ -237,7 +237,7 @@ pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> CommandResult {
                 // `false`: preview without simulating failures.
                 return preview(session, &body, false).await;
             }
-            let response = session.client.post("/plan", &body).await?;
+            let response = session.client.create_plan(&body).await?;
             print_write_response(session, &response);
             Ok(Exit::Reached)
         }
@@ -251,7 +251,7 @@ pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> CommandResult {
         } => preview(session, &release.into_request(session).await?, simulate).await,
         PlanVerb::List { status, limit } => list(session, status, limit).await,
         PlanVerb::Show { plan } => {
-            let response: PlanResponse = session.client.get(&format!("/plans/{plan}")).await?;
+            let response: PlanResponse = session.client.plan(&plan).await?;
             print_response(session, &response);
             Ok(Exit::Reached)
         }
@@ -260,13 +260,8 @@ pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> CommandResult {
         PlanVerb::Watch { plan } => watch::watch(session, &plan, PlanStatus::Completed).await,
         PlanVerb::Explain { plan } => status::explain(session, Some(plan)).await,
         PlanVerb::Pause { plan } => {
-            post_action(
-                session,
-                &resolve_id(session, plan).await?,
-                "pause",
-                &EmptyBody {},
-            )
-            .await
+            let plan = resolve_id(session, plan).await?;
+            print_outcome(session, &session.client.pause_plan(&plan).await?).await
         }
         PlanVerb::Edit(args) => edit::edit(session, *args).await,
         PlanVerb::Diff { plan, other } => match other {
@@ -298,10 +293,10 @@ pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> CommandResult {
             let plan = resolve_id(session, plan).await?;
             confirm::yes_no(session, &format!("Cancel plan {plan}?"))?;
             if detach {
-                return post_action(session, &plan, "cancel", &EmptyBody {}).await;
+                return print_outcome(session, &session.client.cancel_plan(&plan).await?).await;
             }
-            let path = format!("/plans/{plan}/cancel");
-            watch::post_and_watch(session, &path, &EmptyBody {}, |_| PlanStatus::Cancelled).await
+            let request = session.client.cancel_plan(&plan);
+            watch::post_and_watch(session, request, |_| PlanStatus::Cancelled).await
         }
         PlanVerb::Continue { plan, data } => {
             roll::continue_plan(session, &resolve_id(session, plan).await?, data).await
@@ -317,7 +312,7 @@ async fn execute(session: &Session, args: ExecuteArgs) -> CommandResult {
         revision: args.revision,
         basis: args.basis,
     };
-    let response = session.client.post("/execute", &body).await?;
+    let response = session.client.execute_plan(&body, None).await?;
     if args.watch {
         return watch::watch(session, &body.plan_id, PlanStatus::Completed).await;
     }
@@ -333,8 +328,7 @@ async fn override_check(
     withdraw: bool,
 ) -> CommandResult {
     if withdraw {
-        let path = format!("/plans/{plan}/overrides/{gate}");
-        session.client.delete::<PlanWriteResponse>(&path).await?;
+        session.client.remove_override(plan, gate).await?;
         return status::status(session, false).await;
     }
     if session.globals.reason.is_none() {
@@ -342,7 +336,7 @@ async fn override_check(
             "overriding a check requires `--reason TEXT`",
         ));
     }
-    post_action(session, plan, &format!("overrides/{gate}"), &EmptyBody {}).await
+    print_outcome(session, &session.client.override_check(plan, gate).await?).await
 }
 
 /// Prints a plan and its nodes as tables, or `response` as JSON or YAML.
@@ -403,26 +397,15 @@ pub async fn resume(
 ) -> CommandResult {
     let body = Resume { direction };
     if detach {
-        return post_action(session, plan, "resume", &body).await;
+        return print_outcome(session, &session.client.resume_plan(plan, &body).await?).await;
     }
-    let path = format!("/plans/{plan}/resume");
     // If the plan resumes into a rollback, finishing that rollback counts as success.
     let expected_status = |response: &PlanWriteResponse| match &response.plan {
         PlanRef::Whole(plan) if plan.status == PlanStatus::RollingBack => PlanStatus::RolledBack,
         _ => PlanStatus::Completed,
     };
-    watch::post_and_watch(session, &path, &body, expected_status).await
-}
-
-/// Posts to `/plans/{plan}/{action}` and prints the result without following the plan.
-pub async fn post_action(
-    session: &Session,
-    plan: &str,
-    action: &str,
-    body: &impl Serialize,
-) -> CommandResult {
-    let path = format!("/plans/{plan}/{action}");
-    print_outcome(session, &session.client.post(&path, body).await?).await
+    let request = session.client.resume_plan(plan, &body);
+    watch::post_and_watch(session, request, expected_status).await
 }
 
 /// Prints the result of a change to a plan: the cluster's status for table output, and the plan for
@@ -436,13 +419,12 @@ pub async fn print_outcome(session: &Session, response: &PlanWriteResponse) -> C
 }
 
 async fn list(session: &Session, status: Option<String>, limit: Option<usize>) -> CommandResult {
-    let mut query = url::form_urlencoded::Serializer::new(String::new());
-    query.append_pair("limit", &limit.unwrap_or(100).to_string());
-    if let Some(status) = status {
-        query.append_pair("status", &status);
-    }
-    let path = format!("/plans?{}", query.finish());
-    let response: Plans = session.client.get(&path).await?;
+    let query = PlanQuery {
+        limit: Some(limit.unwrap_or(100)),
+        status,
+        cursor: None,
+    };
+    let response: Plans = session.client.plans(&query).await?;
     output::print_rows(session.globals.output, &response, &response.plans, PLANS);
     output::warn_if_stale(response.stale_ms);
     Ok(Exit::Reached)
@@ -454,7 +436,7 @@ pub async fn resolve_id(session: &Session, plan_id: Option<String>) -> Result<St
     if let Some(plan_id) = plan_id {
         return Ok(plan_id);
     }
-    let cluster: Cluster = session.client.get("/cluster").await?;
+    let cluster: Cluster = session.client.cluster().await?;
     if let [_, _, ..] = cluster.live_plans[..] {
         let active_ids = output::cell(&cluster.live_plans);
         return Err(Failure::usage(format!(
@@ -474,9 +456,13 @@ pub async fn active_or_newest(
     cluster: &Cluster,
 ) -> Result<Option<Plan>, Failure> {
     if let Some(active_id) = cluster.live_plans.first() {
-        let response: PlanResponse = session.client.get(&format!("/plans/{active_id}")).await?;
+        let response: PlanResponse = session.client.plan(active_id).await?;
         return Ok(Some(response.plan));
     }
-    let response: Plans = session.client.get("/plans?limit=1").await?;
+    let newest = PlanQuery {
+        limit: Some(1),
+        ..PlanQuery::default()
+    };
+    let response: Plans = session.client.plans(&newest).await?;
     Ok(response.plans.into_iter().next())
 }

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_api as api;
 use aegis_updates_api::policies::{
     ActivationPolicy, DiscoveryPolicy, Evaluate, PolicyResponse, SharingPolicy,
 };
@@ -20,8 +19,6 @@ use crate::exit::{Exit, Failure};
 use crate::output::term::note;
 use crate::output::{Column, columns};
 use crate::{CommandResult, Session, output};
-
-const ACTIVATION_PATH: &str = "/policies/activation/cluster";
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -84,7 +81,7 @@ pub async fn run(session: &Session, Verbs::Policy(verb): Verbs) -> CommandResult
     let (client, format) = (&session.client, session.globals.output);
     match verb {
         PolicyVerb::Get => {
-            let response: PolicyResponse = client.get(ACTIVATION_PATH).await?;
+            let response: PolicyResponse = client.policies().await?;
             output::print_fields(format, &response, &response, POLICY);
             output::warn_if_stale(response.stale_ms);
         }
@@ -95,19 +92,19 @@ pub async fn run(session: &Session, Verbs::Policy(verb): Verbs) -> CommandResult
                 .transpose()
                 .map_err(|error| Failure::usage(error.to_string()))?;
             let body = DiscoveryPolicy { interval };
-            let _: api::WriteOutcome = client.put("/policies/discovery/cluster", &body).await?;
+            client.set_discovery_policy(&body).await?;
             note!("{}", body.describe());
         }
         PolicyVerb::Sharing { state } => {
             let body = SharingPolicy {
                 enabled: state == "on",
             };
-            let _: api::WriteOutcome = client.put("/policies/sharing/cluster", &body).await?;
+            client.set_sharing_policy(&body).await?;
             note!("{}", body.describe());
         }
         PolicyVerb::Evaluate { version } => {
             let body = Evaluate { version };
-            let response: Activation = client.preview("/policies/evaluate", &body).await?;
+            let response: Activation = client.evaluate_activation(&body).await?;
             match format {
                 Format::Table => output::line(&format!(
                     "rolled automatically: {}",
@@ -134,7 +131,7 @@ async fn set(session: &Session, window: &str, cohort: Vec<String>) -> Result<(),
     let body = ActivationPolicy { window, cohorts };
     // Warn about a cohort that no release names, which may be a typo.
     if !body.cohorts.is_empty() {
-        let response: Releases = client.get("/releases").await?;
+        let response: Releases = client.releases().await?;
         let releases = response.releases.into_iter();
         let published_cohorts: BTreeSet<String> =
             releases.filter_map(|release| release.cohort).collect();
@@ -142,9 +139,7 @@ async fn set(session: &Session, window: &str, cohort: Vec<String>) -> Result<(),
             note!("warning: no release is signed for cohort {cohort:?} yet");
         }
     }
-    client
-        .put::<api::WriteOutcome>(ACTIVATION_PATH, &body)
-        .await?;
+    client.set_activation_policy(&body).await?;
     note!("{}", format_schedule(&body));
     Ok(())
 }

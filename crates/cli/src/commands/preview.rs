@@ -28,7 +28,7 @@ const DRY_RUN_COLUMNS: &[Column<DryRunOutcome>] = columns![DryRunOutcome:
 
 /// Runs `--simulate`: prints the outcome of a dry run of the plan for each failure scenario.
 async fn run_simulation(session: &Session, body: &CreatePlan) -> CommandResult {
-    let response: DryRunResponse = session.client.preview("/plans/simulate", body).await?;
+    let response: DryRunResponse = session.client.simulate_plan(body).await?;
     output::print_rows(
         session.globals.output,
         &response,
@@ -75,7 +75,7 @@ pub(crate) async fn fetch_and_print(
     session: &Session,
     body: &CreatePlan,
 ) -> Result<Preview, Failure> {
-    let preview: Preview = session.client.preview("/plans/preview", body).await?;
+    let preview: Preview = session.client.preview_plan(body).await?;
     // A rehearsal prints its plan afterwards, and JSON or YAML output must be a single document.
     if !body.rehearse_only || !preview.ready || session.globals.output == Format::Table {
         print_preview(session, &preview);

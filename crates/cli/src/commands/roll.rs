@@ -9,8 +9,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use aegis_updates_api::EmptyBody;
-use aegis_updates_api::client::Error;
+use aegis_updates_api::client::{Error, PlanQuery};
 use aegis_updates_api::derive_request::{
     CannotSupersede, Obstacle, check_can_continue, check_can_supersede, find_obstacles,
     other_conflict, strategy_json,
@@ -177,15 +176,18 @@ pub(crate) async fn roll_scope(
 
 /// Runs `plan supersede`: cancels a plan and rolls another release. The new plan inherits the nodes
 /// and options that the arguments do not override.
+///
+/// This does not call the supersede route, which some 0.1.0 daemons lack. The route also cannot
+/// pause for confirmation or wait for the old plan to end. Both take their rules from
+/// `derive_request`.
 pub(crate) async fn supersede(session: &Session, id: PlanId, release: Release) -> CommandResult {
-    let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    let PlanResponse { plan, .. } = session.client.plan(&id).await?;
     check_predecessor(&plan)?;
     let body = release.into_request(session).await?.superseding(&plan);
     if plan.status == PlanStatus::Pending {
         check_successor(session, id, &body).await?;
         confirm::yes_no(session, &format!("Cancel {id}, which has not started?"))?;
-        let path = format!("/plans/{id}/cancel");
-        let _: PlanWriteResponse = session.client.post(&path, &EmptyBody {}).await?;
+        session.client.cancel_plan(&id).await?;
     } else {
         cancel_active_plan(session, Some(id), &body).await?;
     }
@@ -213,8 +215,8 @@ fn check_predecessor(plan: &Plan) -> Result<(), Failure> {
 /// Previews the replacement for plan `id`, so that a working plan is not cancelled for one that
 /// cannot start.
 async fn check_successor(session: &Session, id: PlanId, body: &CreatePlan) -> Result<(), Failure> {
-    let preview: Preview = session.client.preview("/plans/preview", body).await?;
-    let Plans { plans, .. } = session.client.get("/plans").await?;
+    let preview: Preview = session.client.preview_plan(body).await?;
+    let Plans { plans, .. } = session.client.plans(&PlanQuery::default()).await?;
     let conflict = other_conflict(&plans, &preview.waves, id)
         .map(|other| format!("{other} is active on some of the same nodes"));
     match describe_obstacles(&preview, Some(id))
@@ -232,7 +234,7 @@ async fn check_successor(session: &Session, id: PlanId, body: &CreatePlan) -> Re
 /// Runs `plan continue`: repeats an ended update with the same release and options. Nodes that
 /// already run the release are not restarted.
 pub(crate) async fn continue_plan(session: &Session, id: &str, data: DataArgs) -> CommandResult {
-    let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    let PlanResponse { plan, .. } = session.client.plan(id).await?;
     check_can_continue(&plan).map_err(|why| {
         Failure::usage(format!(
             "cannot continue {id}: {why}. To resume a paused plan, run `aegis-updates plan resume {id}`"
@@ -256,7 +258,7 @@ async fn cancel_active_plan(
     plan_id: Option<PlanId>,
     body: &CreatePlan,
 ) -> Result<(), Failure> {
-    let summary: Summary = session.client.get("/summary").await?;
+    let summary: Summary = session.client.summary().await?;
     let Some(active) = summary.progress else {
         return Ok(());
     };
@@ -266,13 +268,13 @@ async fn cancel_active_plan(
         return Err(Failure::usage(message));
     }
     let id = plan_id.unwrap_or(active.plan);
-    let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    let PlanResponse { plan, .. } = session.client.plan(&id).await?;
     check_predecessor(&plan)?;
     check_successor(session, id, body).await?;
     confirm::yes_no(session, &format!("Cancel {id} ({})?", summary.headline))?;
-    let path = format!("/plans/{id}/cancel");
     // Discard the cancelled plan's exit code. The command's result is that of the new plan.
-    watch::post_and_watch(session, &path, &EmptyBody {}, |_| PlanStatus::Cancelled)
+    let request = session.client.cancel_plan(&id);
+    watch::post_and_watch(session, request, |_| PlanStatus::Cancelled)
         .await
         .map(drop)
 }
@@ -287,7 +289,7 @@ pub(crate) async fn run_plan(
     detach: bool,
     describe_preview: impl Fn(&Preview) -> Result<String, String>,
 ) -> CommandResult {
-    let preview: Preview = session.client.preview("/plans/preview", &body).await?;
+    let preview: Preview = session.client.preview_plan(&body).await?;
     if let Some(running) = find_same_roll(session, &preview).await? {
         note!(
             "{running} is already rolling this release on these nodes, with the options that it was given"
@@ -338,7 +340,7 @@ async fn find_same_roll(session: &Session, preview: &Preview) -> Result<Option<P
                 .is_some_and(|policy| policy.rehearse_only)
             && plan.node_statuses.keys().eq(nodes.iter().copied())
     };
-    let Plans { plans, .. } = session.client.get("/plans").await?;
+    let Plans { plans, .. } = session.client.plans(&PlanQuery::default()).await?;
     Ok(plans.iter().find(is_same).map(|plan| plan.id))
 }
 
@@ -346,7 +348,7 @@ async fn follow(session: &Session, id: &str, detach: bool) -> CommandResult {
     if detach {
         // For machine-readable output, fetch the plan again to print its state after the start.
         if session.globals.output != Format::Table {
-            let response: PlanResponse = session.client.get(&format!("/plans/{id}")).await?;
+            let response: PlanResponse = session.client.plan(id).await?;
             plan::print_response(session, &response);
         }
         return Ok(Exit::Reached);
@@ -366,7 +368,7 @@ pub(crate) async fn create_and_execute(
     // Pin the previewed digests, because the files on the web server may have changed since.
     body.sha256 = preview.sha256.map(|sha256| sha256.to_string());
     body.archive_sha256 = preview.archive_sha256.map(|sha256| sha256.to_string());
-    let created: PlanWriteResponse = session.client.post("/plan", &body).await?;
+    let created: PlanWriteResponse = session.client.create_plan(&body).await?;
     let id = created.plan.id().to_string();
     let execute = Execute {
         plan_id: id.clone(),
@@ -394,11 +396,7 @@ pub(crate) async fn create_and_execute(
     }
     // After any other failure, cancel the plan so that it does not stay pending.
     if let Err(failure) = start_result {
-        let path = format!("/plans/{id}/cancel");
-        let cancelled = session
-            .client
-            .post::<PlanWriteResponse>(&path, &EmptyBody {})
-            .await;
+        let cancelled = session.client.cancel_plan(&id).await;
         if cancelled.is_err() {
             note!(
                 "plan {id} was created but not started. To discard it, run `aegis-updates plan cancel {id}`"
@@ -580,9 +578,7 @@ async fn execute(session: &Session, body: &Execute) -> Result<(), Failure> {
     let key = session.globals.idempotency_key.as_ref();
     let key = key.map(|key| format!("{key}-execute"));
     let client = &session.client;
-    client
-        .post_keyed::<PlanWriteResponse>("/execute", body, key)
-        .await?;
+    client.execute_plan(body, key).await?;
     Ok(())
 }
 

@@ -7,7 +7,6 @@
 
 use std::time::Duration;
 
-use aegis_updates_api::EmptyBody;
 use aegis_updates_api::client::Error;
 use aegis_updates_api::plan::PlanStatus;
 use aegis_updates_api::plans::{
@@ -64,7 +63,7 @@ pub(crate) async fn rollback(
     plan_id: Option<String>,
     data: DataArgs,
 ) -> CommandResult {
-    let summary: Summary = session.client.get("/summary").await?;
+    let summary: Summary = session.client.summary().await?;
     let is_selected = |update: &&NewestUpdate| {
         let plan_id = plan_id.as_ref();
         plan_id.is_none_or(|plan_id| *plan_id == update.plan.to_string())
@@ -75,7 +74,7 @@ pub(crate) async fn rollback(
     let id = match (selected, plan_id.as_ref()) {
         // The named plan is not the newest update.
         (None, Some(id)) => {
-            let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+            let PlanResponse { plan, .. } = session.client.plan(id).await?;
             if let Some(original) = plan.takes_back {
                 let message = format!(
                     "{id} is itself the rollback of {original}. To update again, run `aegis-updates roll VERSION`"
@@ -124,16 +123,14 @@ pub(crate) async fn rollback(
 
 /// Runs `rollback --restore`. An update that is still active is cancelled first.
 async fn restore(session: &Session, plan_id: Option<String>) -> CommandResult {
-    let summary: Summary = session.client.get("/summary").await?;
+    let summary: Summary = session.client.summary().await?;
     let newest = summary.newest_update.as_ref().filter(|_| plan_id.is_none());
     check_unambiguous(&summary, newest)?;
     let id = plan_id.or(newest.map(|update| update.plan.to_string()));
     let id =
         id.ok_or_else(|| Failure::usage("nothing to roll back: no update has changed a node yet"))?;
-    // A GET on this route lists the backups, and a POST restores them.
-    let path = format!("/plans/{id}/restore");
-    let Restorable { backups } = session.client.get(&path).await?;
-    let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    let Restorable { backups } = session.client.restorable_backups(&id).await?;
+    let PlanResponse { plan, .. } = session.client.plan(&id).await?;
     let nodes: Vec<&str> = backups.keys().map(NodeName::as_str).collect();
     let (version, started_at) = (
         plan.version.unwrap_or_default(),
@@ -155,13 +152,12 @@ async fn restore(session: &Session, plan_id: Option<String>) -> CommandResult {
     confirm::yes_no(session, &with_warnings(question, &cautions))?;
     if is_active {
         // Cancel the update and wait until it has ended.
-        let cancel_path = format!("/plans/{id}/cancel");
-        let cancelled: PlanWriteResponse = session.client.post(&cancel_path, &EmptyBody {}).await?;
+        let cancelled: PlanWriteResponse = session.client.cancel_plan(&id).await?;
         if !matches!(cancelled.plan, PlanRef::Whole(plan) if plan.ended_at.is_some()) {
             watch::watch(session, &id, PlanStatus::Cancelled).await?;
         }
     }
-    let created: PlanWriteResponse = session.client.post(&path, &EmptyBody {}).await?;
+    let created: PlanWriteResponse = session.client.restore_backups(&id).await?;
     let plan_id = created.plan.id().to_string();
     if matches!(created.plan, PlanRef::Whole(plan) if plan.status == PlanStatus::Pending) {
         let execute = Execute {
@@ -179,14 +175,14 @@ async fn restore(session: &Session, plan_id: Option<String>) -> CommandResult {
 /// Requests the rollback and follows it. Retries for up to `BUSY_TIMEOUT` while the cluster is not
 /// ready.
 async fn request_rollback(session: &Session, id: &str, body: &RollBack) -> CommandResult {
-    let path = format!("/plans/{id}/rollback");
     let deadline = Instant::now() + BUSY_TIMEOUT;
     let (mut last_reason, mut retried) = (String::new(), false);
     let was_active = is_active(session, id).await;
     loop {
         // If the plan has ended, the response contains a new plan that performs the rollback.
         let expected_status = |_: &_| PlanStatus::RolledBack;
-        let outcome = watch::post_and_watch(session, &path, body, expected_status).await;
+        let request = session.client.roll_back_plan(id, body);
+        let outcome = watch::post_and_watch(session, request, expected_status).await;
         // The rollback of an active plan omits nodes that were skipped. A second request, after the
         // plan has ended, includes them.
         if matches!(outcome, Ok(Exit::PlanFailed)) {
@@ -242,14 +238,14 @@ fn check_unambiguous(summary: &Summary, update: Option<&NewestUpdate>) -> Result
 
 /// Returns whether the plan has not ended yet. Returns `true` if the plan cannot be read.
 async fn is_active(session: &Session, id: &str) -> bool {
-    let response: Result<PlanResponse, _> = session.client.get(&format!("/plans/{id}")).await;
+    let response: Result<PlanResponse, _> = session.client.plan(id).await;
     !response.is_ok_and(|response| response.plan.ended_at.is_some())
 }
 
 /// If `id` is the newest update, returns the nodes that may still run its release: those that are
 /// marked down, and the others.
 async fn remaining_nodes(session: &Session, id: &str) -> (Vec<String>, Vec<String>) {
-    let Ok(summary) = session.client.get::<Summary>("/summary").await else {
+    let Ok(summary) = session.client.summary().await else {
         return Default::default();
     };
     let update = summary.newest_update.as_ref();

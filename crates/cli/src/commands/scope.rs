@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_api as api;
 use aegis_updates_api::plans::PlanResponse;
 use aegis_updates_api::scopes::{Partitions, PutScopeRequest, Scope, ScopeResponse, Scopes};
 use aegis_updates_core::base::ids::NodeName;
@@ -111,12 +110,12 @@ pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> CommandResult 
     let client = &session.client;
     match verb {
         ScopeVerb::List => {
-            let response: Scopes = client.get("/scopes").await?;
+            let response: Scopes = client.scopes().await?;
             output::print_rows(session.globals.output, &response, &response.scopes, SCOPES);
             output::warn_if_stale(response.stale_ms);
         }
         ScopeVerb::Show { name } => {
-            let ScopeResponse { scope, stale_ms } = client.get(&format!("/scopes/{name}")).await?;
+            let ScopeResponse { scope, stale_ms } = client.scope(&name).await?;
             output::print_fields(session.globals.output, &scope, &scope, SCOPE);
             output::warn_if_stale(stale_ms);
         }
@@ -136,8 +135,7 @@ pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> CommandResult 
                 approvers: approvers.clone(),
                 rollback,
             };
-            let path = format!("/scopes/{name}");
-            client.put::<api::WriteOutcome>(&path, &body).await?;
+            client.put_scope(&name, &body).await?;
             note!("to update only these nodes, run `aegis-updates roll VERSION --scope {name}`");
             if !approvers.is_empty() {
                 let names = approvers.into_iter().collect::<Vec<_>>().join(" and ");
@@ -150,9 +148,7 @@ pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> CommandResult 
             }
         }
         ScopeVerb::Remove { name } => {
-            client
-                .delete::<api::WriteOutcome>(&format!("/scopes/{name}"))
-                .await?;
+            client.remove_scope(&name).await?;
             note!("removed scope {name}; its nodes are unchanged");
         }
     }
@@ -160,7 +156,7 @@ pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> CommandResult 
 }
 
 async fn fetch_scope(session: &Session, name: &NodeName) -> Result<Scope, Failure> {
-    let ScopeResponse { scope, .. } = session.client.get(&format!("/scopes/{name}")).await?;
+    let ScopeResponse { scope, .. } = session.client.scope(name).await?;
     Ok(scope)
 }
 
@@ -174,7 +170,7 @@ async fn approve(session: &Session, name: &NodeName, key: &Path) -> CommandResul
 async fn roll_back(session: &Session, name: &NodeName, data: DataArgs) -> CommandResult {
     let scope = fetch_scope(session, name).await?;
     let id = scope.last_executed_update().map_err(Failure::usage)?;
-    let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
+    let PlanResponse { plan, .. } = session.client.plan(&id).await?;
     let nodes = plan.nodes.iter().map(|node| &node.node);
     scope
         .check_contains_nodes(id, nodes)
@@ -186,8 +182,7 @@ async fn roll_back(session: &Session, name: &NodeName, data: DataArgs) -> Comman
 async fn partitions(session: &Session, name: &NodeName) -> Result<(), Failure> {
     let id = fetch_scope(session, name).await?.last_executed_update();
     let id = id.map_err(Failure::usage)?;
-    let path = format!("/scopes/{name}/partitions");
-    let response: Partitions = session.client.get(&path).await?;
+    let response: Partitions = session.client.scope_partitions(name).await?;
     match session.globals.output {
         Format::Table if response.records.is_empty() => {
             note!("no host was unreachable during {id}")

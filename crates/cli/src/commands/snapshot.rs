@@ -99,13 +99,12 @@ pub async fn run(session: &Session, Verbs::Snapshot(verb): Verbs) -> CommandResu
             }
         }
         SnapshotVerb::List => {
-            let response: Snapshots = client.get("/snapshots").await?;
+            let response: Snapshots = client.snapshots().await?;
             output::print_rows(format, &response, &response.snapshots, SNAPSHOTS);
             output::warn_if_stale(response.stale_ms);
         }
         SnapshotVerb::Abort { snapshot } => {
-            let path = format!("/snapshots/{snapshot}");
-            let api::WriteOutcome { changed } = client.delete(&path).await?;
+            let api::WriteOutcome { changed } = client.abort_snapshot(&snapshot).await?;
             if changed {
                 note!("aborted state snapshot {snapshot}")
             } else {
@@ -113,7 +112,7 @@ pub async fn run(session: &Session, Verbs::Snapshot(verb): Verbs) -> CommandResu
             }
         }
         SnapshotVerb::Status => {
-            let response: Snapshots = client.get("/snapshots").await?;
+            let response: Snapshots = client.snapshots().await?;
             match format {
                 Format::Table => data(&format!(
                     "Last snapshot: epoch {}\nPending proposals: {}\nWriter fence active: {}",
@@ -151,7 +150,7 @@ fn backups(backups: &BTreeMap<NodeName, Option<String>>) -> String {
 
 /// Proposes a state snapshot and waits until it ends or `--timeout` expires.
 pub(crate) async fn take(session: &Session, body: ProposeSnapshot) -> Result<Snapshot, Failure> {
-    let response: StateSnapshotResponse = session.client.post("/snapshots", &body).await?;
+    let response: StateSnapshotResponse = session.client.propose_snapshot(&body).await?;
     let proposed = response.snapshot;
     if proposed.status == SnapshotStatus::Waiting {
         let backup_clause = if body.databases {
@@ -175,7 +174,7 @@ async fn wait_for_end(session: &Session, mut snapshot: Snapshot) -> Result<Snaps
         .map(|timeout| Instant::now() + timeout.as_duration());
     while snapshot.status.is_open() && deadline.is_none_or(|deadline| Instant::now() < deadline) {
         sleep(POLL_INTERVAL).await;
-        let response: Snapshots = session.client.get("/snapshots").await?;
+        let response: Snapshots = session.client.snapshots().await?;
         let mut listed = response.snapshots.into_iter();
         let latest = listed.find(|listed| listed.id == snapshot.id);
         snapshot = latest.ok_or_else(|| {

@@ -3,7 +3,6 @@
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_api as api;
 use aegis_updates_api::tokens::{CreateToken, Token, TokenMade, TokenTtl, Tokens, Whoami};
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::base::base64::Base64;
@@ -91,15 +90,15 @@ pub async fn run(session: &Session, Verbs::Token(verb): Verbs) -> CommandResult 
                 role: role.to_string(),
                 ttl: ttl.map(|ttl| ttl.to_string()),
             };
-            print_secret(session, &client.post("/tokens", &body).await?);
+            print_secret(session, &client.create_token(&body).await?);
         }
         TokenVerb::List => {
-            let response: Tokens = client.get("/tokens").await?;
+            let response: Tokens = client.tokens().await?;
             output::print_rows(format, &response, &response.tokens, TOKENS);
             output::warn_if_stale(response.stale_ms);
         }
         TokenVerb::Rotate { id, ttl } => {
-            let Tokens { tokens, .. } = client.get("/tokens").await?;
+            let Tokens { tokens, .. } = client.tokens().await?;
             let question =
                 format!("Rotate token {id}? Its current secret stops working immediately.");
             // Skip the prompt for an unknown token. The server reports the error.
@@ -107,18 +106,15 @@ pub async fn run(session: &Session, Verbs::Token(verb): Verbs) -> CommandResult 
                 confirm::yes_no(session, &question)?;
             }
             let ttl = ttl.map(|ttl| ttl.to_string());
-            let path = format!("/tokens/{id}/rotate");
-            print_secret(session, &client.post(&path, &TokenTtl { ttl }).await?);
+            print_secret(session, &client.rotate_token(&id, &TokenTtl { ttl }).await?);
         }
         TokenVerb::Revoke { id } => {
             confirm::yes_no(session, &format!("Revoke token {id}?"))?;
-            client
-                .delete::<api::WriteOutcome>(&format!("/tokens/{id}"))
-                .await?;
+            client.revoke_token(&id).await?;
             note!("revoked token {id}");
         }
         TokenVerb::Whoami => {
-            let response: Whoami = client.get_plain("/whoami").await?;
+            let response: Whoami = client.whoami().await?;
             output::print_fields(format, &response, &response, WHOAMI);
         }
     }

@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use aegis_updates_api::client::UploadQuery;
 use aegis_updates_api::releases::{Artifact, Release, Releases};
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::plans::version;
@@ -38,7 +39,7 @@ pub async fn upload_file(
     file: PathBuf,
     version: &str,
 ) -> Result<UploadedRelease, Failure> {
-    send(session, file, version, "").await
+    send(session, file, version, &UploadQuery { version: None }).await
 }
 
 /// Uploads a release and records its version, so that a later `roll VERSION` finds it.
@@ -47,17 +48,18 @@ pub async fn upload_and_record(
     file: PathBuf,
     version: &str,
 ) -> Result<UploadedRelease, Failure> {
-    let encoded: String = url::form_urlencoded::byte_serialize(version.as_bytes()).collect();
-    send(session, file, version, &format!("?version={encoded}")).await
+    let query = UploadQuery {
+        version: Some(version.to_owned()),
+    };
+    send(session, file, version, &query).await
 }
 
-/// Locates the release's file in `file`, which may be a repository, and uploads it. `query` is
-/// appended to the request's path.
+/// Locates the release's file in `file`, which may be a repository, and uploads it.
 async fn send(
     session: &Session,
     file: PathBuf,
     version: &str,
-    query: &str,
+    query: &UploadQuery,
 ) -> Result<UploadedRelease, Failure> {
     // In a repository directory, select the release's file by its signed digest.
     let signed_digest = signed_digest(session, &file, version).await?;
@@ -105,8 +107,10 @@ async fn send(
     let file = extracted
         .as_ref()
         .map_or(file, |directory| extracted_path(directory.path()));
-    let route = format!("/artifacts/{digest}{query}");
-    let artifact: Artifact = session.client.send_file(&route, &file).await?;
+    let artifact: Artifact = session
+        .client
+        .upload_artifact(&digest, query, &file)
+        .await?;
     Ok(UploadedRelease {
         url: artifact.binary_url,
         binary_sha256: artifact.sha256.to_string(),
@@ -126,7 +130,7 @@ async fn signed_digest(
     if !file.is_dir() && !File::open(file).is_ok_and(|file| archive::is_archive(&file)) {
         return Ok(None);
     }
-    let response: Releases = session.client.get("/releases").await?;
+    let response: Releases = session.client.releases().await?;
     let mut releases = response.releases.into_iter();
     let is_match = |release: &Release| {
         version::is_same(&release.version, version) && release.platform == platform()

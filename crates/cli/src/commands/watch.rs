@@ -23,7 +23,6 @@ use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::plans::spec::Kind;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use serde::Serialize;
 use sse_stream::{Sse, SseByteStream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -61,12 +60,12 @@ pub(crate) async fn watch(session: &Session, id: &str, expected: PlanStatus) -> 
 /// `expected` derives the final status that counts as success from the response.
 pub(crate) async fn post_and_watch(
     session: &Session,
-    path: &str,
-    body: &impl Serialize,
+    request: impl Future<Output = Result<PlanWriteResponse, Error>>,
     expected: impl FnOnce(&PlanWriteResponse) -> PlanStatus,
 ) -> CommandResult {
     let last = journal::newest(session).await.unwrap_or_default();
-    let response: PlanWriteResponse = session.client.post(path, body).await?;
+    // The request is not sent until it is awaited, so all of its events follow `last`.
+    let response = request.await?;
     let printer = EventPrinter {
         last,
         ..EventPrinter::default()
@@ -186,7 +185,7 @@ async fn redraw(session: &Session, id: &str) -> Result<PlanResponse, Failure> {
     loop {
         let poll = async {
             let plan_response = plan_response(session, id).await?;
-            let summary: Summary = session.client.get("/summary").await?;
+            let summary: Summary = session.client.summary().await?;
             Ok::<_, Error>((plan_response, summary))
         };
         match poll.await {
@@ -332,7 +331,7 @@ async fn settled_summary(session: &Session, plan: &Plan) -> Option<Summary> {
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     let is_done = matches!(plan.status, PlanStatus::Completed | PlanStatus::RolledBack);
     loop {
-        let summary: Summary = session.client.get("/summary").await.ok()?;
+        let summary: Summary = session.client.summary().await.ok()?;
         let is_behind = summary.waits.iter().any(|wait| {
             let mut names = plan.nodes.iter().map(|node| node.node.as_str());
             (wait.code == OUT_OF_ROTATION || (is_done && wait.code == "database_down"))
@@ -354,7 +353,7 @@ async fn read_events(
 ) -> Result<PlanResponse, Failure> {
     let mut outage = Outage::default();
     loop {
-        match session.client.events(id, printer.last).await {
+        match session.client.plan_events(id, printer.last).await {
             Ok(stream) => {
                 if printer.read(session, id, stream).await? {
                     outage = Outage::default();
@@ -385,7 +384,7 @@ async fn has_stopped(session: &Session, id: &str) -> bool {
 }
 
 async fn plan_response(session: &Session, id: &str) -> Result<PlanResponse, Error> {
-    session.client.get(&format!("/plans/{id}")).await
+    session.client.plan(id).await
 }
 
 /// Formats a plan's journal records as progress lines, omitting consecutive duplicates. Quoted logs
@@ -501,7 +500,7 @@ impl EventPrinter {
             return;
         }
         self.quiet_since = None;
-        if let Ok(summary) = session.client.get::<Summary>("/summary").await {
+        if let Ok(summary) = session.client.summary().await {
             remark(&status::reasons(&summary).join("\n"));
         }
     }
@@ -577,7 +576,7 @@ fn is_relevant(fact: &Fact) -> bool {
 
 /// Prints how many nodes are done and the estimated time left.
 async fn print_estimate(session: &Session) {
-    let summary: Result<Summary, _> = session.client.get("/summary").await;
+    let summary: Result<Summary, _> = session.client.summary().await;
     if let Ok(Summary {
         progress: Some(progress),
         ..

@@ -27,7 +27,7 @@ pub async fn by_name(session: &Session, warning: &str) -> Result<(), Failure> {
         return Ok(());
     }
     require_terminal_or_yes(session)?;
-    let Cluster { cluster, .. } = session.client.get("/cluster").await?;
+    let Cluster { cluster, .. } = session.client.cluster().await?;
     // `--yes` was handled above, so always prompt.
     typed(false, warning, &cluster)
 }

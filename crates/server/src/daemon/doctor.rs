@@ -216,7 +216,7 @@ async fn check_probes(http: &adapter::Http, remote: Option<&str>) -> Option<Stri
 /// Asks the local daemon for the other nodes. Returns `None` if it is not running.
 async fn other_nodes(config: &Config) -> Option<Vec<Node>> {
     let client = local_client(config, Some(Consistency::Local))?;
-    let Nodes { mut nodes, .. } = client.get("/nodes").await.ok()?;
+    let Nodes { mut nodes, .. } = client.nodes().await.ok()?;
     nodes.retain(|node| node.node != config.node.name);
     Some(nodes)
 }
@@ -275,9 +275,9 @@ pub async fn warnings(config: &Config) -> Vec<(&'static str, String)> {
     });
     let unrestricted = async {
         let client = local_client(config, Some(Consistency::Local))?;
-        let cluster: Cluster = client.get("/cluster").await.ok()?;
+        let cluster: Cluster = client.cluster().await.ok()?;
         let warning = unrestricted_warning(&cluster.settings?.url_allow)?;
-        let releases: Releases = client.get("/releases").await.ok()?;
+        let releases: Releases = client.releases().await.ok()?;
         releases.url.is_none().then_some(warning)
     };
     let expiring = super::certificates::describe(config, WaitKind::Offer);
@@ -376,7 +376,7 @@ pub fn is_daemon_running(config: &Config) -> bool {
 
 /// Returns what `status` reports about this node, if that needs an operator.
 async fn check_status(config: &Config) -> Option<String> {
-    let summary: Summary = local_client(config, None)?.get("/summary").await.ok()?;
+    let summary: Summary = local_client(config, None)?.summary().await.ok()?;
     let mut waits = summary.waits.into_iter();
     let is_about_node = |wait: &Wait| wait.subject.as_deref() == Some(config.node.name.as_str());
     Some(
@@ -462,7 +462,7 @@ async fn check_process_manager(config: &Config, path: &Path) -> Option<String> {
 async fn check_quorum(config: &Config) -> Option<String> {
     let client = local_client(config, Some(Consistency::Local))?;
     // Starting the other daemons does not help after a restore, so report that cause first.
-    let summary: Option<Summary> = client.get("/summary").await.ok();
+    let summary: Option<Summary> = client.summary().await.ok();
     let waits = summary.map(|summary| summary.waits).unwrap_or_default();
     let is_halted = |wait: &Wait| match &*wait.code {
         "history_diverged" | "majority_restored" => true,
@@ -472,7 +472,7 @@ async fn check_quorum(config: &Config) -> Option<String> {
     if let Some(Wait { detail, .. }) = waits.into_iter().find(is_halted) {
         return Some(format!("{detail}. Run `aegis-updates status`"));
     }
-    let cluster: Cluster = client.get("/cluster").await.ok()?;
+    let cluster: Cluster = client.cluster().await.ok()?;
     let stale_for = Millis(cluster.stale_ms?);
     (stale_for > RECONNECT_GRACE).then(|| {
         if super::certificates::is_member_expired(config) {

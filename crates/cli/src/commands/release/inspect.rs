@@ -70,7 +70,7 @@ pub async fn verify(session: &Session, version: &str, rebuilt: Option<&Path>) ->
 }
 
 async fn find_signed_release(session: &Session, version: &str) -> Result<Release, Failure> {
-    let response: Releases = session.client.get("/releases").await?;
+    let response: Releases = session.client.releases().await?;
     if response.url.is_none() {
         return Err(Failure::usage(
             "this cluster trusts no release repository; run `aegis-updates release trust ROOT --at URL` first",

@@ -9,7 +9,6 @@ mod inspect;
 use std::path::PathBuf;
 
 use aegis_updates_api as api;
-use aegis_updates_api::EmptyBody;
 use aegis_updates_api::releases::{
     ImportMetadata, Quarantine, Quarantined, Release, Releases, TrustRepository, Upload,
 };
@@ -149,27 +148,23 @@ pub async fn run(session: &Session, Verbs::Release(verb): Verbs) -> CommandResul
             let at = &body.url;
             let question = format!("Trust {at} and accept only its signed releases on every node?");
             confirm::yes_no(session, &question)?;
-            client.post::<api::WriteOutcome>("/roots", &body).await?;
+            client.trust_repository(&body).await?;
             note!("repository trusted; list its releases with `aegis-updates release list`");
         }
         ReleaseVerb::List => list(session).await?,
         ReleaseVerb::Quarantine { version: None } => {
-            let response: Quarantine = client.get("/quarantine").await?;
+            let response: Quarantine = client.quarantined_releases().await?;
             let list = &response.releases;
             output::print_rows(session.globals.output, &response, list, QUARANTINED);
         }
         ReleaseVerb::Quarantine {
             version: Some(version),
         } => {
-            let path = format!("/quarantine/{version}");
-            client
-                .post::<api::WriteOutcome>(&path, &EmptyBody {})
-                .await?;
+            client.quarantine_release(&version).await?;
             note!("quarantined {version}");
         }
         ReleaseVerb::Unquarantine { version } => {
-            let path = format!("/quarantine/{version}");
-            client.delete::<api::WriteOutcome>(&path).await?;
+            client.unquarantine_release(&version).await?;
             note!(
                 "removed {version} from quarantine; to roll it, run `aegis-updates roll {version}`"
             );
@@ -203,7 +198,7 @@ async fn archive(session: &Session, verb: ArchiveVerb) -> Result<(), Failure> {
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
-    let response: Releases = session.client.get("/releases").await?;
+    let response: Releases = session.client.releases().await?;
     let list = &response.releases;
     output::print_rows(session.globals.output, &response, list, RELEASES);
     for Upload { version, sha256 } in &response.uploads {
@@ -247,7 +242,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
 async fn upload(session: &Session, version: &str, file: PathBuf) -> Result<(), Failure> {
     check_binary_or_archive(&file).map_err(Failure::usage)?;
     upload::upload_and_record(session, file, version).await?;
-    let response: Releases = session.client.get("/releases").await?;
+    let response: Releases = session.client.releases().await?;
     let is_signed =
         |release: &api::releases::Release| release.version == version.trim_start_matches('v');
     if response.url.is_some() && !response.releases.iter().any(is_signed) {
@@ -289,8 +284,8 @@ fn trust_request(
 async fn import(session: &Session, repository_copy: PathBuf) -> Result<(), Failure> {
     let files = offline::metadata(&repository_copy).map_err(Failure::usage)?;
     let body = ImportMetadata { files };
-    let api::WriteOutcome { changed } = session.client.post("/releases", &body).await?;
-    let response: Releases = session.client.get("/releases").await?;
+    let api::WriteOutcome { changed } = session.client.import_metadata(&body).await?;
+    let response: Releases = session.client.releases().await?;
     let newest = response.releases.first();
     let newest = newest.map_or("none", |release| release.version.as_str());
     if changed {

@@ -39,7 +39,7 @@ const PROGRESS_BAR_WIDTH: usize = 20;
 const MAX_SIMILAR_WAITS: usize = 5;
 
 pub(crate) async fn status(session: &Session, check: bool) -> CommandResult {
-    let summary: Summary = session.client.get("/summary").await?;
+    let summary: Summary = session.client.summary().await?;
     match session.globals.output {
         Format::Table => {
             let mut lines = screen(&summary, is_coloured());
@@ -82,7 +82,7 @@ pub(crate) async fn explain(session: &Session, plan_id: Option<String>) -> Comma
     let format = session.globals.output;
     match plan_id {
         Some(id) => {
-            let response: Explanation = session.client.get(&format!("/plans/{id}/explain")).await?;
+            let response: Explanation = session.client.explain_plan(&id).await?;
             match format {
                 Format::Table => print(&explain_plan(&response)),
                 Format::Name => print_names(response.waits.iter().map(|wait| wait.code.as_str())),
@@ -90,7 +90,7 @@ pub(crate) async fn explain(session: &Session, plan_id: Option<String>) -> Comma
             }
         }
         None => {
-            let summary: Summary = session.client.get("/summary").await?;
+            let summary: Summary = session.client.summary().await?;
             match format {
                 Format::Table => print(&reasons(&summary)),
                 Format::Name => print_names(summary.waits.iter().map(|wait| wait.code.as_str())),

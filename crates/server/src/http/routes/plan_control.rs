@@ -6,7 +6,9 @@
 
 use aegis_updates_api::member::StateRead;
 use aegis_updates_api::plan::Plan;
-use aegis_updates_api::plans::{Approve, PlanWriteResponse, Restorable, Resume, RollBack};
+use aegis_updates_api::plans::{
+    Approvals, Approve, PlanWriteResponse, Restorable, Resume, RollBack,
+};
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::plans::approval::statement;
 use aegis_updates_core::state_machine::commands::plan::restore_backups;
@@ -15,8 +17,6 @@ use aegis_updates_core::state_machine::commands::{
     RetryNode, RollBackPlan, SkipNode,
 };
 use aegis_updates_core::state_machine::state::Reply;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::compat::read_back_plan;
 use crate::http::call::{Call, parse_node_names, truncate_input};
@@ -37,21 +37,6 @@ routes! {
     POST "/plans/{id}/restore" Operator "Roll back a plan and restore the database backups taken for it" restore;
     POST "/plans/{id}/nodes/{node}/retry" Operator "Retry a failed or skipped node" retry;
     POST "/plans/{id}/nodes/{node}/skip" Operator "Skip a node in a plan" skip;
-}
-
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-struct Approvals {
-    revision: u64,
-    /// The token IDs of the approvers. While the plan is pending, only approvals that are still
-    /// valid are listed.
-    approved_by: Vec<String>,
-    /// The total number of approvals required. 0 once the plan has been executed.
-    needed: usize,
-    /// The required approvers who have not approved yet. No other approver can substitute for them.
-    missing: Vec<String>,
-    /// The statement that an approver reviews and signs. Null if the plan has no release.
-    statement: Option<String>,
-    stale_ms: Option<u64>,
 }
 
 async fn approvals(call: Call) -> Result<Approvals, Problem> {

@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::member::StateRead;
-use aegis_updates_api::releases::{ImportMetadata, Release, Releases, TrustRepository, Upload};
+use aegis_updates_api::releases::{
+    ImportMetadata, Release, ReleaseResponse, Releases, Roots, TrustRepository, Upload,
+};
 use aegis_updates_api::timestamp::rfc3339;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::decision::automatic;
@@ -21,8 +23,6 @@ use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_host::trust;
 use aegis_updates_host::trust::{SignedRelease, VerifiedRepository};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::resolve_release::release_version;
 use crate::control::service::MetadataSource;
@@ -42,18 +42,6 @@ routes! {
     POST "/releases" Admin "Import the trusted repository's signed metadata: releases, certificates and revocations" import;
 }
 
-/// The trusted release repository. Its fields are null if no repository is trusted.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-struct Roots {
-    url: Option<String>,
-    product: Option<String>,
-    /// The contents of the pinned `root.json`.
-    pinned: Option<String>,
-    /// The version of the newest root that chains from the pinned one.
-    version: Option<u64>,
-    stale_ms: Option<u64>,
-}
-
 async fn roots(call: Call) -> Result<Roots, Problem> {
     let StateRead { state, stale_ms } = call.read().await?;
     let repository = state.repositories.get(&());
@@ -64,11 +52,6 @@ async fn roots(call: Call) -> Result<Roots, Problem> {
         version: repository.map(|repository| repository.metadata.versions.root),
         stale_ms,
     })
-}
-
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-struct ReleaseResponse {
-    release: Release,
 }
 
 async fn show(call: Call) -> Result<ReleaseResponse, Problem> {

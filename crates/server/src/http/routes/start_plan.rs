@@ -9,19 +9,14 @@ use aegis_updates_api::derive_request::{
     Obstacle, check_can_continue, check_can_supersede, find_obstacles, other_conflict,
 };
 use aegis_updates_api::plan::Plan;
-use aegis_updates_api::plans::{CreatePlan, PlanWriteResponse};
-use aegis_updates_api::schema::Lifetime;
+use aegis_updates_api::plans::{CreatePlan, Drain, PlanWriteResponse};
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::plans::strategy::Strategy;
 use aegis_updates_core::plans::{plan, spec};
 use aegis_updates_core::state_machine::commands::{CancelPlan, ExecutePlan};
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::State;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use utoipa::ToSchema;
 
 use super::compat::{create_plan, read_back_plan};
 use super::plan_request;
@@ -40,16 +35,6 @@ routes! {
     POST "/plans/{id}/continue" Operator "Continue an ended update on the remaining nodes (execute the new plan if it is Pending)" continue_plan;
     POST "/plans/{id}/supersede" Operator "Replace a plan with a roll of another release (execute the new plan if it is Pending)" supersede;
     POST "/scopes/{scope}/cutovers" Operator "Roll a release to a scope's nodes (execute the new plan if it is Pending)" cut_over;
-}
-
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct Drain {
-    /// How long until the node automatically returns to rotation, such as `2h`.
-    #[schema(value_type = Lifetime)]
-    ttl: String,
-    #[schema(value_type = Option<Strategy>)]
-    strategy: Option<Value>,
 }
 
 async fn drain(call: Call, Drain { ttl, strategy }: Drain) -> Result<StartedPlan, Problem> {
