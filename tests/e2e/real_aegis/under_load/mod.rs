@@ -39,10 +39,10 @@ const AGENT_CHECK_INTERVAL: Millis = Millis::seconds(5);
 async fn good_and_bad_releases_fail_no_request() {
     println!("{TIMINGS}");
     let [old, new] = [OLD, NEW].map(release);
-    let mut cluster = Cluster::form_with_release(stage::tools(TIMINGS), &old)
+    let mut cluster = until_ctrl_c(Cluster::form_with_release(stage::tools(TIMINGS), &old))
         .await
         .unwrap();
-    let results = scenarios::run_all(&mut cluster, &new).await;
+    let results = until_ctrl_c(scenarios::run_all(&mut cluster, &new)).await;
     if results.is_err() || keeps_files() {
         println!("files kept in {}", cluster.keep_directory().display());
     }
@@ -61,8 +61,18 @@ async fn repeated_rolls_survive_leader_kills() {
         env_number("FROM", 0) as usize,
         env_number("ROUNDS", 2) as usize,
     );
-    let passed = rounds::run(&stage::tools(TIMINGS), (&old, &new), range, keeps_files()).await;
+    let tools = stage::tools(TIMINGS);
+    let passed = until_ctrl_c(rounds::run(&tools, (&old, &new), range, keeps_files())).await;
     assert!(passed.unwrap());
+}
+
+/// Panics on Ctrl-C, which drops the cluster. The daemons have their own process groups, so the
+/// signal does not reach them.
+async fn until_ctrl_c<T>(work: impl Future<Output = T>) -> T {
+    tokio::select! {
+        result = work => result,
+        _ = tokio::signal::ctrl_c() => panic!("stopped by Ctrl-C"),
+    }
 }
 
 fn release(version: &str) -> Release {
