@@ -1,16 +1,15 @@
 //! Prints how many tests passed, failed, were skipped or were ignored in each suite.
 //!
-//! The counts come from nextest's JUnit report and test listing. In CI, a test that skipped itself
-//! fails the run, unless its reason is in `ALLOWED_SKIPS`.
+//! The counts come from nextest's JUnit report and test listing. A test that skipped itself fails
+//! the run.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use serde_json::Value;
 
-use crate::shell::{Failure, capture_stdout, error_at};
+use crate::shell::{Failure, error_at};
 
 /// Suites that always get a row, even with no tests, so that a missing suite is noticed.
 const SUITES: [&str; 13] = [
@@ -29,17 +28,8 @@ const SUITES: [&str; 13] = [
     "docs",
 ];
 
-/// A skip is allowed in CI if its reason contains one of these.
-const ALLOWED_SKIPS: [&str; 5] = [
-    // Installing these packages starts a server, and Prometheus would take the database's port.
-    "needs nginx",
-    "needs prometheus",
-    // These depend on the machine's privileges and file system, not on a package. "leave to"
-    // matches a missing permission to mount or trace.
-    "needs root",
-    "leave to",
-    "counts no inodes",
-];
+/// The only test that may skip, and only in CI, where its systemd does not finish booting.
+const ALLOWED_CI_SKIP: &str = "managers::systemd_database_is_swapped_and_restarted";
 
 /// The JUnit file that nextest writes for the profile in use.
 pub struct Report {
@@ -53,7 +43,7 @@ struct Count {
     /// Tests that printed `skipped: <reason>` and returned, because the machine lacks a
     /// requirement.
     skipped: usize,
-    /// Tests that never started, because of `#[ignore]` or the profile's filter.
+    /// Tests that never started, because of `#[ignore]`, the level or the profile's filter.
     ignored: usize,
 }
 
@@ -77,43 +67,49 @@ impl Report {
         let _ = fs::remove_file(&self.path);
     }
 
-    /// Prints the table. `listing` is the `cargo nextest list` command, which reveals the ignored
-    /// tests.
-    pub fn print(&self, listing: &mut Command) -> Result<(), Failure> {
-        let mut counts = Counts::new();
-        for suite_name in SUITES {
-            counts.insert(suite_name.to_owned(), Count::default());
-        }
-        let junit = fs::read_to_string(&self.path).map_err(error_at(self.path.display()))?;
-        count_run(&junit, &mut counts);
-        let listed: Value = serde_json::from_str(&capture_stdout(listing)?)
-            .map_err(error_at("cargo nextest list"))?;
-        count_ignored(&listed, &mut counts);
-        print!("{}", table(&counts));
-        Ok(())
+    pub fn read(&self) -> Result<String, Failure> {
+        fs::read_to_string(&self.path).map_err(error_at(self.path.display()))
     }
 
-    /// Fails if a test skipped itself for a reason that is not allowed.
-    pub fn check_skips(&self) -> Result<(), Failure> {
-        let junit = fs::read_to_string(&self.path).map_err(error_at(self.path.display()))?;
-        match &unexpected_skips(&junit)[..] {
+    /// Fails if a test skipped itself.
+    pub fn check_skips(&self, is_ci: bool) -> Result<(), Failure> {
+        match &unexpected_skips(&self.read()?, is_ci)[..] {
             [] => Ok(()),
             skips => Err(Failure(format!(
-                "these tests must not skip in CI:\n{}",
+                "these selected tests did not run:\n{}",
                 skips.join("\n")
             ))),
         }
     }
 }
 
-fn unexpected_skips(junit: &str) -> Vec<String> {
+/// Prints the table. `listed` is the output of `cargo nextest list`, which has the ignored tests.
+pub fn print(junit: &str, listed: &Value) {
+    let mut counts = Counts::from(SUITES.map(|name| (name.to_owned(), Count::default())));
+    count_run(junit, &mut counts);
+    count_ignored(listed, &mut counts);
+    print!("{}", table(&counts));
+}
+
+/// Returns the listed tests that have `#[ignore]`, as (binary, test).
+pub fn ignored_tests(listed: &Value) -> Vec<(&str, &str)> {
+    let mut tests = Vec::new();
+    for (id, suite) in listed["rust-suites"].as_object().into_iter().flatten() {
+        let binary = id.rsplit("::").next().unwrap_or(id);
+        let cases = suite["testcases"].as_object().into_iter().flatten();
+        let ignored = cases.filter(|(_, case)| case["ignored"] == true);
+        tests.extend(ignored.map(|(name, _)| (binary, name.as_str())));
+    }
+    tests
+}
+
+fn unexpected_skips(junit: &str, is_ci: bool) -> Vec<String> {
     let mut skips = Vec::new();
     for case in junit.split("<testcase ").skip(1) {
         let name = attribute(case, "name").unwrap_or_default();
-        let is_allowed =
-            |reason: &&str| ALLOWED_SKIPS.iter().any(|allowed| reason.contains(allowed));
-        let reasons = skip_reasons(case).filter(|reason| !is_allowed(reason));
-        skips.extend(reasons.map(|reason| format!("{name}: {reason}")));
+        if !(is_ci && name == ALLOWED_CI_SKIP) {
+            skips.extend(skip_reasons(case).map(|reason| format!("{name}: {reason}")));
+        }
     }
     skips
 }
@@ -141,7 +137,7 @@ fn attribute<'a>(element: &'a str, name: &str) -> Option<&'a str> {
 
 /// Returns what the test printed after `skipped: ` at the start of a line. An XML tag or libtest's
 /// `test NAME ... ` prefix may precede it.
-fn skip_reasons(case: &str) -> impl Iterator<Item = &str> {
+pub fn skip_reasons(case: &str) -> impl Iterator<Item = &str> {
     let texts = case.lines().flat_map(|line| line.split('>'));
     let texts = texts.filter_map(|text| text.rsplit(" ... ").next());
     texts.filter_map(|text| text.trim_start().strip_prefix("skipped: "))
@@ -251,7 +247,17 @@ ok</system-out></testcase>
             }
         );
         assert_eq!(counts["compat"].skipped, 1);
-        assert_eq!(unexpected_skips(junit), ["d: needs /dev/fuse"]);
+        assert_eq!(
+            unexpected_skips(junit, true),
+            ["d: needs /dev/fuse", "c: needs root"]
+        );
+    }
+
+    #[test]
+    fn systemd_test_may_skip_only_in_ci() {
+        let junit = format!(r#"<testcase name="{ALLOWED_CI_SKIP}">skipped: needs systemd"#);
+        assert!(unexpected_skips(&junit, true).is_empty());
+        assert_eq!(unexpected_skips(&junit, false).len(), 1);
     }
 
     #[test]
@@ -263,6 +269,7 @@ ok</system-out></testcase>
         let mut counts = Counts::new();
         count_ignored(&listed, &mut counts);
         assert_eq!(counts["cluster"].ignored, 1);
+        assert_eq!(ignored_tests(&listed), [("cluster", "long")]);
     }
 
     #[test]

@@ -5,13 +5,15 @@
 use crate::setup::{self, FEATURES};
 use crate::shell::{Failure, run};
 
+pub const TEST: &str = "crash_matrix::every_cell";
+
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     if let Some(argument) = arguments.first() {
         return Err(Failure(format!(
             "crash-matrix takes no arguments, got {argument:?}"
         )));
     }
-    let build_env = setup::build_env()?;
+    let build_env = setup::test_env()?;
     run(build_env
         .cargo()
         .args(["build", "--workspace", "--bins", "--examples"])
@@ -22,6 +24,6 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         .cargo()
         .args(["test", "--test", "e2e"])
         .args(FEATURES)
-        .args(["--", "--ignored", "--exact", "crash_matrix::every_cell"])
+        .args(["--", "--ignored", "--exact", TEST])
         .arg("--nocapture"))
 }

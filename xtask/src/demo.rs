@@ -4,10 +4,13 @@
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use crate::packages;
 use crate::setup::{self, FEATURES};
 use crate::shell::{Failure, format_command, log, run};
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
+    // The daemons use these for the data checks.
+    packages::install_missing(&[("ip", "iproute2"), ("nft", "nftables")])?;
     let build_env = setup::build_env()?;
     // Reuse the `dev` build if there is one. Building the tests produces everything needed here.
     let (profile, directory) = if build_env

@@ -104,20 +104,12 @@ pub fn build_test_only(build_env: &BuildEnv, name: &str) -> Result<PathBuf, Fail
     build_and_locate(&mut build, name)
 }
 
-/// How many random seeds the replay suite (deterministic cluster tests) will run. Many seeds
-/// justify a slower, optimizing build.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SeedCount {
-    Few,
-    Many,
-}
-
 /// Builds the replay suite's test binary and returns its path.
 ///
 /// The suite needs tokio's seeded scheduler (`--cfg tokio_unstable`), so everything that depends on
 /// tokio is recompiled. It uses a separate target directory, because otherwise each build would
 /// invalidate the other.
-pub fn build_replay(build_env: &BuildEnv, seeds: SeedCount) -> Result<PathBuf, Failure> {
+pub fn build_replay(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
     let mut build = build_env.cargo();
     build
         .args(["test", "--package", "aegis-updates", "--test", "cluster"])
@@ -126,11 +118,9 @@ pub fn build_replay(build_env: &BuildEnv, seeds: SeedCount) -> Result<PathBuf, F
         .arg("--target-dir")
         .arg(build_env.target_directory().join(REPLAY_DIR))
         .env("RUSTFLAGS", "--cfg tokio_unstable");
-    if seeds == SeedCount::Many {
-        for package in CHECKED_PACKAGES {
-            let level = format!("profile.dev.package.{package}.opt-level=1");
-            build.args(["--config", &level]);
-        }
+    for package in CHECKED_PACKAGES {
+        let level = format!("profile.dev.package.{package}.opt-level=1");
+        build.args(["--config", &level]);
     }
     build_and_locate(&mut build, "cluster")
 }

@@ -6,6 +6,7 @@
 //! or the real `aegis-server` with `--aegis`. `--data` runs a data integrity test instead.
 //!
 //! `cargo xtask lab setups` runs the tests of wrappers, links and other host setups on one host.
+//! `cargo xtask lab ansible` tests the Ansible role.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +15,11 @@ use std::process::Command;
 use crate::real_aegis::{NEW, OLD, ensure_server};
 use crate::setup::{self, BuildEnv, FEATURES};
 use crate::shell::{Failure, error_at, run};
-use crate::{dist, real_aegis};
+use crate::{dist, packages, real_aegis};
+
+/// Filters for the ignored end-to-end tests that `setups` and `--data` run.
+pub const SETUP_TESTS: &str = "host_setups";
+pub const DATA_TESTS: &str = "real_aegis::packaged";
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
@@ -22,17 +27,18 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         [manager @ ("systemd" | "pm2")] => (*manager, false),
         [manager @ ("systemd" | "pm2"), "--aegis"] => (*manager, true),
         [manager @ ("systemd" | "pm2"), "--data"] => {
-            return run_tests("real_aegis::packaged", manager);
+            return run_tests(DATA_TESTS, manager);
         }
-        ["setups"] => return run_tests("host_setups", ""),
+        ["setups"] => return run_tests(SETUP_TESTS, ""),
+        ["ansible"] => return test_ansible_role(),
         _ => {
             return Err(Failure(
-                "usage: cargo xtask lab setups, or cargo xtask lab systemd|pm2 [--aegis | --data]"
+                "usage: cargo xtask lab setups|ansible, or cargo xtask lab systemd|pm2 [--aegis | --data]"
                     .to_owned(),
             ));
         }
     };
-    let build_env = setup::build_env()?;
+    let build_env = lab_env()?;
     let package = dist::package(&build_env, "release")?;
     let releases = if use_real_database {
         vec![
@@ -54,14 +60,28 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     run(&mut script)
 }
 
+fn lab_env() -> Result<BuildEnv, Failure> {
+    packages::install_missing(&[("socat", "socat"), ("jq", "jq")])?;
+    setup::test_env()
+}
+
+fn test_ansible_role() -> Result<(), Failure> {
+    packages::install_missing(&[
+        ("ansible-playbook", "ansible-core"),
+        ("sshd", "openssh-server"),
+    ])?;
+    let build_env = lab_env()?;
+    run(Command::new("bash")
+        .arg(build_env.workspace().join("tests/lab/ansible.sh"))
+        .arg(dist::package(&build_env, "release")?)
+        .arg(build_reference_node(&build_env)?))
+}
+
 /// Runs the end-to-end tests that match `filter` and install the package. They share the lab's
 /// addresses, so they run one at a time.
 fn run_tests(filter: &str, manager: &str) -> Result<(), Failure> {
-    let build_env = setup::build_env()?;
-    run(build_env
-        .cargo()
-        .args(["build", "--workspace", "--examples"])
-        .args(FEATURES))?;
+    let build_env = lab_env()?;
+    build_reference_node(&build_env)?;
     run(build_env
         .cargo()
         .env("MANAGER", manager)
@@ -72,15 +92,19 @@ fn run_tests(filter: &str, manager: &str) -> Result<(), Failure> {
         .args(["--", "--ignored", "--nocapture", "--test-threads=1", filter]))
 }
 
-/// Creates three releases of the reference node, the test database. The last never becomes healthy.
-fn mint_releases(build_env: &BuildEnv) -> Result<Vec<(&'static str, PathBuf)>, Failure> {
+fn build_reference_node(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
     run(build_env
         .cargo()
         .args(["build", "--workspace", "--examples"])
         .args(FEATURES))?;
-    let node = build_env
+    Ok(build_env
         .target_directory()
-        .join("debug/examples/reference-node");
+        .join("debug/examples/reference-node"))
+}
+
+/// Creates three releases of the reference node, the test database. The last never becomes healthy.
+fn mint_releases(build_env: &BuildEnv) -> Result<Vec<(&'static str, PathBuf)>, Failure> {
+    let node = build_reference_node(build_env)?;
     let out = build_env.target_directory().join("hosts");
     fs::create_dir_all(&out).map_err(error_at(out.display()))?;
     let releases = [

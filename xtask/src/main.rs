@@ -48,7 +48,11 @@ Build:
   dist     Build the Debian package, with the systemd unit and example configurations
 
 Test:
-  test     Check formatting and lints, run every test, and print counts per suite
+  test     Check formatting and lints, and run the tests that need no root and no extra software
+  test --real
+           Also install and test real databases, balancers and process managers. Needs root
+  test --release [PART ...]
+           Also run the lab, live upgrades and every other slow test. Needs root, and takes hours
   simulate [--data | --quorum] [--seeds N] [--from N] [--trace LINES] [--failures N]
            Run the simulation for a range of seeds
   suites [--seeds N] [--rounds N] [--cuts N] [--hours N] [--from N] [--release] [SUITE ...]
@@ -62,10 +66,10 @@ Test:
   real-aegis [--rounds N [--from N]]
            Roll the real aegis-server from 0.2.6 to 0.3.0 behind HAProxy. With --rounds, roll
            forward and back N times, and kill the leader's daemon in every second round
-  lab setups | systemd|pm2 [--aegis | --data]
+  lab setups | ansible | systemd|pm2 [--aegis | --data]
            Adopt and roll databases under a process manager on three local hosts, under load,
            with killed daemons, a power cut and a bad release. `setups` tests wrappers, links and
-           other host setups instead. Needs root
+           other host setups instead, and `ansible` the Ansible role. Needs root
 
 Compatibility:
   fixture COMMIT

@@ -94,7 +94,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         variables.push((variable, value));
         rest = others;
     }
-    let build_env = setup::build_env()?;
+    let build_env = setup::test_env()?;
     if tests
         .iter()
         .any(|(_, test)| test.starts_with("real_aegis::"))

@@ -3,20 +3,34 @@
 //!
 //! Without that permission, a missing build dependency is an error that shows the command to run,
 //! and tests that lack a tool report themselves as skipped. If nothing is missing, the machine is
-//! not changed.
+//! not changed. The services of new packages are neither started nor left enabled.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::shell::{Failure, log, run, succeeds};
+use crate::shell::{Failure, cargo, log, run, succeeds};
 
-/// Debian's path for libfaketime. Without it, the daemon tests omit clock changes.
-const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";
+/// A program's name or a file's absolute path, and the package that provides it.
+pub type Tool = (&'static str, &'static str);
 
-/// Tools for the tests with the real `aegis-server`, as (program, package). That server builds
-/// OpenSSL from source.
-const TEST_TOOLS: [(&str, &str); 5] = [
+/// Programs that the basic tests expect on a development machine.
+pub const STANDARD_TOOLS: &[Tool] = &[
+    ("curl", "curl"),
+    ("git", "git"),
+    ("ip", "iproute2"),
+    ("openssl", "openssl"),
+    ("pgrep", "procps"),
+    ("python3", "python3"),
+];
+
+/// Tools for fault injection and for the real `aegis-server`, which builds OpenSSL from source.
+pub const TEST_TOOLS: &[Tool] = &[
+    ("strace", "strace"),
+    (
+        "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1",
+        "libfaketime",
+    ),
     ("haproxy", "haproxy"),
     ("nft", "nftables"),
     ("ip", "iproute2"),
@@ -24,15 +38,27 @@ const TEST_TOOLS: [(&str, &str); 5] = [
     ("perl", "perl"),
 ];
 
-/// Tools that only `cargo xtask test` installs: the browser is large, and only tests compress.
-pub const FULL_SUITE_TOOLS: [(&str, &str); 7] = [
+/// Further tools for `cargo xtask test --real`.
+pub const REAL_LEVEL_TOOLS: &[Tool] = &[
     ("etcd", "etcd-server"),
-    ("pgrep", "procps"),
+    ("nginx", "nginx"),
+    ("prometheus", "prometheus"),
+    ("prometheus-alertmanager", "prometheus-alertmanager"),
     ("age", "age"),
     ("chromedriver", "chromium-driver"),
     ("bzip2", "bzip2"),
     ("xz", "xz-utils"),
     ("pzstd", "zstd"),
+];
+
+/// Packages that Debian starts on installation, with their units.
+const SERVICES: [(&str, &str); 6] = [
+    ("etcd-server", "etcd.service"),
+    ("haproxy", "haproxy.service"),
+    ("nginx", "nginx.service"),
+    ("openssh-server", "ssh.service"),
+    ("prometheus", "prometheus.service"),
+    ("prometheus-alertmanager", "prometheus-alertmanager.service"),
 ];
 
 fn is_installed(program: &str) -> bool {
@@ -49,21 +75,42 @@ fn is_installed(program: &str) -> bool {
         .any(|directory| Path::new(directory).join(program).exists())
 }
 
-/// Checks what this machine lacks and installs it, if permitted.
-pub fn install_missing(more_tools: &[(&str, &'static str)]) -> Result<(), Failure> {
+fn missing_packages(tools: &[Tool]) -> Vec<&'static str> {
+    let missing = tools.iter().filter(|(program, _)| !is_installed(program));
+    missing.map(|(_, package)| *package).collect()
+}
+
+/// Fails with the install command if a tool is missing.
+pub fn require(tools: &[Tool]) -> Result<(), Failure> {
+    match &missing_packages(tools)[..] {
+        [] => Ok(()),
+        packages => Err(Failure(format!(
+            "the tests need more programs. Run this as root and try again:\n  apt-get install --yes {}",
+            packages.join(" ")
+        ))),
+    }
+}
+
+/// Installs `cargo-NAME` if it is missing.
+pub fn install_cargo_tool(name: &str) -> Result<(), Failure> {
+    if succeeds(cargo().args([name, "--version"])) {
+        return Ok(());
+    }
+    run(cargo().args(["install", "--locked", &format!("cargo-{name}")]))
+}
+
+pub fn is_root() -> bool {
+    current_uid() == Some(0)
+}
+
+/// Installs the missing build dependencies and `tools`, if permitted.
+pub fn install_missing(tools: &[Tool]) -> Result<(), Failure> {
     let machine = Machine {
         has_cxx: std::env::var_os("CXX").is_some()
             || succeeds(Command::new("c++").arg("--version")),
         libclang: has_libclang(),
-        has_strace: succeeds(Command::new("strace").arg("--version")),
-        has_faketime: Path::new(FAKETIME).exists(),
-        missing_tools: TEST_TOOLS
-            .iter()
-            .chain(more_tools)
-            .filter(|(program, _)| !is_installed(program))
-            .map(|(_, package)| *package)
-            .collect(),
-        is_root: current_uid() == Some(0),
+        missing_tools: missing_packages(tools),
+        is_root: is_root(),
         apt_get: succeeds(Command::new("apt-get").arg("--version")),
         can_sudo: succeeds(Command::new("sudo").args(["-n", "true"])),
     };
@@ -73,11 +120,13 @@ pub fn install_missing(more_tools: &[(&str, &'static str)]) -> Result<(), Failur
             packages,
             through_sudo,
         } => {
-            log(format!("installing {}", packages.join(" ")));
-            run(apt_get(through_sudo).args(["update"]))?;
-            run(apt_get(through_sudo)
-                .args(["install", "--yes", "--no-install-recommends"])
-                .args(packages))
+            log(format!(
+                "installing Debian packages: {}",
+                packages.join(" ")
+            ));
+            install(&packages, is_installed("systemctl"), |words| {
+                run(as_root(through_sudo).args(words))
+            })
         }
         Decision::ShowCommand { line } => Err(Failure(format!(
             "building RocksDB needs packages that this user cannot install. Install them and try again:\n  {line}"
@@ -85,12 +134,37 @@ pub fn install_missing(more_tools: &[(&str, &'static str)]) -> Result<(), Failur
     }
 }
 
+/// Installs packages with their units masked, so that no service starts. Then disables the units,
+/// so that none starts at the next boot or on a lab host.
+fn install(
+    packages: &[&str],
+    has_systemd: bool,
+    mut run: impl FnMut(&[&str]) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let services = SERVICES
+        .iter()
+        .filter(|(package, _)| packages.contains(package));
+    let units: Vec<_> = services.map(|(_, unit)| *unit).collect();
+    let systemctl = |action| [&["systemctl", action], &units[..]].concat();
+    let apt_get = [
+        &["apt-get", "install", "--yes", "--no-install-recommends"],
+        packages,
+    ]
+    .concat();
+    run(&["apt-get", "update"])?;
+    if units.is_empty() || !has_systemd {
+        return run(&apt_get);
+    }
+    run(&systemctl("mask"))?;
+    let installed = run(&apt_get);
+    let unmasked = run(&systemctl("unmask"));
+    installed.and(unmasked).and(run(&systemctl("disable")))
+}
+
 /// What is installed on this machine, and whether this user can install more.
 struct Machine {
     has_cxx: bool,
     libclang: bool,
-    has_strace: bool,
-    has_faketime: bool,
     missing_tools: Vec<&'static str>,
     is_root: bool,
     apt_get: bool,
@@ -118,14 +192,6 @@ fn decide(machine: &Machine) -> Decision {
         packages.extend(["clang", "libclang-dev"]);
     }
     let may_install = machine.apt_get && (machine.is_root || machine.can_sudo);
-    // Only the tests that inject a fault at each system call need strace.
-    if !machine.has_strace && may_install {
-        packages.push("strace");
-    }
-    // Only the daemon tests that shift a clock need libfaketime.
-    if !machine.has_faketime && may_install {
-        packages.push("libfaketime");
-    }
     if may_install {
         packages.extend(&machine.missing_tools);
     }
@@ -148,12 +214,13 @@ fn decide(machine: &Machine) -> Decision {
     }
 }
 
-fn apt_get(through_sudo: bool) -> Command {
-    let mut command = Command::new(if through_sudo { "sudo" } else { "apt-get" });
+/// Returns a command that runs its arguments as root.
+fn as_root(through_sudo: bool) -> Command {
+    let mut command = Command::new(if through_sudo { "sudo" } else { "env" });
     if through_sudo {
-        command.args(["-n", "apt-get"]);
+        command.arg("-n");
     } else {
-        command.env("DEBIAN_FRONTEND", "noninteractive");
+        command.arg("DEBIAN_FRONTEND=noninteractive");
     }
     // Keep apt's output off stdout, which `eval "$(cargo xtask setup)"` evaluates.
     command.stdout(std::io::stderr());
@@ -216,8 +283,6 @@ mod tests {
     const BARE: Machine = Machine {
         has_cxx: false,
         libclang: false,
-        has_strace: true,
-        has_faketime: true,
         missing_tools: Vec::new(),
         is_root: true,
         apt_get: true,
@@ -261,8 +326,7 @@ mod tests {
         let without_test_tools = Machine {
             has_cxx: true,
             libclang: true,
-            has_strace: false,
-            has_faketime: false,
+            missing_tools: vec!["strace", "libfaketime"],
             ..BARE
         };
         let expected = Decision::Install {
@@ -312,6 +376,28 @@ mod tests {
         };
         let line = "apt-get install --yes clang libclang-dev".to_owned();
         assert_eq!(decide(&without_apt), Decision::ShowCommand { line });
+    }
+
+    #[test]
+    fn new_services_are_masked_during_installation_even_if_it_fails() {
+        let mut commands = Vec::new();
+        let result = install(&["age", "etcd-server"], true, |words| {
+            commands.push(words.join(" "));
+            match words[1] {
+                "install" => Err(Failure("disk full".to_owned())),
+                _ => Ok(()),
+            }
+        });
+        assert!(result.is_err());
+        assert_eq!(
+            commands[1..],
+            [
+                "systemctl mask etcd.service",
+                "apt-get install --yes --no-install-recommends age etcd-server",
+                "systemctl unmask etcd.service",
+                "systemctl disable etcd.service"
+            ]
+        );
     }
 
     #[test]

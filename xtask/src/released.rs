@@ -19,6 +19,14 @@ const VERSION_1: &str = "4e5226d1";
 /// this build must be able to roll back what they rolled.
 const PREVIOUS: &str = "d02c4980";
 
+/// The live upgrade tests, as (commit, test binary, filter).
+pub const UPGRADES: [(&str, &str, &str); 4] = [
+    (PREVIOUS, "e2e", "real_aegis::upgrade::"),
+    (PREVIOUS, "e2e", "two_builds::"),
+    (VERSION_1, "e2e", "two_builds::"),
+    (FORMAT_1, "compat", "live_migration::"),
+];
+
 /// Records `tests/compat/fixtures/COMMIT.tar.zst` with the build of that commit.
 pub fn fixture(arguments: &[String]) -> Result<(), Failure> {
     let [commit] = arguments else {
@@ -28,7 +36,7 @@ pub fn fixture(arguments: &[String]) -> Result<(), Failure> {
         let help = "recording a fixture needs zstd: apt-get install zstd";
         return Err(Failure(help.to_owned()));
     }
-    let build_env = setup::build_env()?;
+    let build_env = setup::test_env()?;
     run(&mut test_command(
         &build_env,
         commit,
@@ -42,14 +50,9 @@ pub fn upgrade(arguments: &[String]) -> Result<(), Failure> {
     if !arguments.is_empty() {
         return Err(Failure("usage: cargo xtask upgrade".to_owned()));
     }
-    let build_env = setup::build_env()?;
+    let build_env = setup::test_env()?;
     let servers = real_aegis::ensure_servers(&build_env)?;
-    for (commit, binary, filter) in [
-        (PREVIOUS, "e2e", "real_aegis::upgrade::"),
-        (PREVIOUS, "e2e", "two_builds::"),
-        (VERSION_1, "e2e", "two_builds::"),
-        (FORMAT_1, "compat", "live_migration::"),
-    ] {
+    for (commit, binary, filter) in UPGRADES {
         run(test_command(&build_env, commit, binary, filter)?.env(real_aegis::ENV_VAR, &servers))?;
     }
     Ok(())

@@ -30,9 +30,15 @@ pub struct BuildEnv {
     lints: bool,
 }
 
-/// Installs and builds whatever is missing, and returns the environment.
+/// Installs and builds what the build needs, and returns the environment.
 pub fn build_env() -> Result<BuildEnv, Failure> {
     build_env_with_checks(|_| Ok(()))
+}
+
+/// Like `build_env`, but also installs the tools that the longer tests share.
+pub fn test_env() -> Result<BuildEnv, Failure> {
+    packages::install_missing(packages::TEST_TOOLS)?;
+    Ok(build_env()?.with_python_and_pm2())
 }
 
 /// Like `build_env`, but runs `checks` in parallel with the RocksDB build. `checks` must not link
@@ -48,8 +54,8 @@ pub fn build_env_with_checks(
         let build_thread = scope.spawn(|| library.ensure_built());
         let build_env = BuildEnv {
             rocksdb: library.directory(),
-            python: python::program(),
-            pm2: pm2::program(),
+            python: None,
+            pm2: None,
             workspace: metadata.directory("workspace_root")?,
             target_directory: metadata.directory("target_directory")?,
             lints: false,
@@ -68,7 +74,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
             "setup takes no arguments, got {argument:?}"
         )));
     }
-    let build_env = build_env()?;
+    let build_env = build_env()?.with_python_and_pm2();
     log("export these variables so that plain cargo commands reuse what xtask builds:");
     println!(
         "export ROCKSDB_LIB_DIR='{}' ROCKSDB_STATIC=1",
@@ -113,6 +119,15 @@ impl BuildEnv {
     pub fn with_lints(self) -> Self {
         Self {
             lints: true,
+            ..self
+        }
+    }
+
+    /// Installs the Python packages and PM2 into the user's cache, and passes them to the tests.
+    pub fn with_python_and_pm2(self) -> Self {
+        Self {
+            python: python::program(),
+            pm2: pm2::program(),
             ..self
         }
     }

@@ -17,7 +17,7 @@ use std::time::Instant;
 use list::{Detector, SEEDED_BUGS, SeededBug};
 use tree::ENV_VAR;
 
-use crate::executables::{Build, SeedCount, build_replay, build_test, build_test_only};
+use crate::executables::{Build, build_replay, build_test, build_test_only};
 use crate::setup::{self, BuildEnv};
 use crate::shell::{Failure, error_at, log};
 
@@ -38,7 +38,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     if let Some(name) = arguments.iter().find(|name| !is_known(name)) {
         return Err(Failure(format!("unknown seeded bug {name:?}")));
     }
-    let build_env = setup::build_env()?;
+    let build_env = setup::test_env()?;
     let directory = build_env.target_directory().join("canaries");
     let tree = tree::create(build_env.workspace(), &directory)?;
     let build_env = build_env.for_workspace(tree, directory.join("target"));
@@ -142,7 +142,7 @@ fn detect_with_test(
     variables: &[(&str, &str)],
 ) -> Result<Option<Detection>, Failure> {
     let path = match executable {
-        "replay" => build_replay(build_env, SeedCount::Many)?,
+        "replay" => build_replay(build_env)?,
         _ => build_test(build_env, executable, Build::Dev)?,
     };
     let output = Command::new(&path)

@@ -48,6 +48,15 @@ pub const SUITES: &[Suite] = &[
         build_kind: BuildKind::Replay,
         ..suite("replay", "replay", "replay::seeds", &[("SEEDS", "500")])
     },
+    Suite {
+        build_kind: BuildKind::Replay,
+        ..suite(
+            "replay-determinism",
+            "replay",
+            "replay::same_seed_produces_same_trace",
+            &[],
+        )
+    },
     suite("cluster-chaos", "cluster", "chaos::real_time::rounds", &[]),
     Suite {
         build_kind: BuildKind::WithoutRaftAssertions,
@@ -90,6 +99,40 @@ pub const SUITES: &[Suite] = &[
         build_kind: BuildKind::WithDatabases,
         ..suite("profiles", "e2e", "profiles::", &[])
     },
+    Suite {
+        build_kind: BuildKind::WithAegis,
+        ..suite(
+            "aegis-roll",
+            "e2e",
+            "real_aegis::rolls::roll_and_rollback_lose_nothing",
+            &[],
+        )
+    },
+    Suite {
+        build_kind: BuildKind::WithAegis,
+        ..suite(
+            "aegis-interrupted",
+            "e2e",
+            "real_aegis::rolls::roll_survives_an_interrupted_export_and_import",
+            &[],
+        )
+    },
+    Suite {
+        build_kind: BuildKind::WithAegis,
+        ..suite(
+            "aegis-quorum-loss",
+            "e2e",
+            "real_aegis::rolls::rollback_after_a_quorum_loss_needs_no_operator",
+            &[],
+        )
+    },
+    suite("endurance", "e2e", "endurance::", &[]),
+    suite(
+        "window-hours",
+        "e2e",
+        "signed_releases::cluster_follows_repository_within_window_hours",
+        &[],
+    ),
     suite("namespaces", "e2e", "namespaces::cuts", &[]),
     suite(
         "week",

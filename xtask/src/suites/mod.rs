@@ -16,9 +16,7 @@ use std::time::Instant;
 use list::{BuildKind, SUITES, Suite};
 use table::Row;
 
-use crate::executables::{
-    Build, SeedCount, build_replay, build_test, build_without_raft_assertions,
-};
+use crate::executables::{Build, build_replay, build_test, build_without_raft_assertions};
 use crate::setup::{self, BuildEnv};
 use crate::shell::{Failure, error_at, log};
 use crate::{databases, real_aegis};
@@ -38,7 +36,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         selected,
         build,
     } = parse_options(arguments)?;
-    let build_env = setup::build_env()?;
+    let build_env = setup::test_env()?;
     let (mut rows, mut failed) = (Vec::new(), Vec::new());
     for suite in SUITES {
         if !selected.is_empty() && !selected.contains(&suite.name) {
@@ -56,6 +54,17 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure(format!("failed suites: {}", failed.join(", "))))
+}
+
+/// Returns true if one of the named suites runs the test.
+pub fn runs_test(names: &[&str], binary: &str, test: &str) -> bool {
+    let mut suites = SUITES.iter().filter(|suite| names.contains(&suite.name));
+    suites.any(|suite| suite.executable == binary && selects(suite.test, test))
+}
+
+/// Returns true if `name` is the test's name, or ends with `::` and is a module that contains it.
+pub fn selects(name: &str, test: &str) -> bool {
+    name == test || (name.ends_with("::") && test.starts_with(name))
 }
 
 type Variables = BTreeMap<&'static str, String>;
@@ -105,7 +114,7 @@ fn run_suite(
         BuildKind::Workspace | BuildKind::WithAegis | BuildKind::WithDatabases => {
             build_test(build_env, suite.executable, build)?
         }
-        BuildKind::Replay => build_replay(build_env, SeedCount::Many)?,
+        BuildKind::Replay => build_replay(build_env)?,
         BuildKind::WithoutRaftAssertions => {
             build_without_raft_assertions(build_env, suite.executable)?
         }
