@@ -1,5 +1,6 @@
 //! Backward-compatibility tests: the current build must keep every command, configuration key, HTTP
-//! route, output field, exit code and metric that a release had. See `docs/interfaces.md`.
+//! route, output field, exit code and metric that a release had.
+//! See `docs/internals/released-builds.md`.
 //!
 //! Each test lists one kind of interface as a `Manifest`, from the source or from a real daemon
 //! (`Host`). It compares that with the manifests recorded in `released/`. The ignored test `record`

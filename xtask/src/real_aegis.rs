@@ -44,7 +44,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
             missing.join(" ")
         )));
     }
-    let build_env = setup::build_env()?;
+    let build_env = setup::test_env()?;
     let servers = ensure_servers(&build_env)?;
     run(Command::new(build_test(&build_env, "e2e", Build::Dev)?)
         .env(ENV_VAR, servers)

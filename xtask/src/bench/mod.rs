@@ -28,7 +28,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         return Err(Failure("bench takes no arguments".to_owned()));
     }
     packages::install_missing(&[("etcd", "etcd-server"), ("etcdctl", "etcd-client")])?;
-    let suite = Benchmarks::build(&setup::build_env()?)?;
+    let suite = Benchmarks::build(&setup::test_env()?)?;
     let mut rows = vec![etcd_roll_row(&suite)?];
     rows.extend(failover_rows(&suite)?);
     rows.extend(cost_rows(&suite)?);
