@@ -64,15 +64,15 @@ pub mod binary {
         Applied, ArchiveFault, Client, FetchConfig, Limits, Prepared, Running, apply_binary,
         backup_current_binary, download_binary, prepare, stage_binary, verify_sha256,
     };
-    pub use aegis_updates_host::files::Error as FileError;
-    pub use aegis_updates_host::install::Install;
+    pub use aegis_updates_host::installation::install::Install;
+    pub use aegis_updates_host::storage::files::Error as FileError;
 }
 
 /// Probes a database's Aegis-style `/health` endpoint, with the same code that the daemon uses.
 pub mod health {
     pub use aegis_updates_core::base::failure::Class as FailureClass;
     pub use aegis_updates_host::adapter::HealthSample;
-    pub use aegis_updates_host::health::{
+    pub use aegis_updates_host::availability::health::{
         Error as HealthError, HealthCheck, check_node_health, wait_for_healthy,
     };
 }

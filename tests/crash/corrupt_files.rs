@@ -371,7 +371,7 @@ impl Rig {
         let section = RUNBOOK.split("\n## ").find(is_section);
         let section = section.ok_or_else(|| format!("the runbook has no section {anchor}"))?;
         let aside = tempfile::tempdir_in(self.cluster.directory()).unwrap();
-        let marker = aegis_updates_host::marker::path(&self.host().install_path());
+        let marker = aegis_updates_host::installation::marker::path(&self.host().install_path());
         let variables = [
             ("FILE", file),
             ("ASIDE", aside.path()),
@@ -579,7 +579,7 @@ fn damage(path: &Path, harm: Harm, position: (usize, usize)) {
 }
 
 fn entries(directory: &Path) -> Vec<PathBuf> {
-    let mut paths = aegis_updates_host::files::entries(directory).unwrap_or_default();
+    let mut paths = aegis_updates_host::storage::files::entries(directory).unwrap_or_default();
     paths.sort();
     paths
 }

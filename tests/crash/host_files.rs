@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::plans::origins::Origins;
+use aegis_updates_host::agent::ledger_file::LedgerFile;
 use aegis_updates_host::binary::probe::Probe;
 use aegis_updates_host::binary::{
     Client, FetchConfig, Limits, Running, apply_binary, backup_current_binary, download_binary,
     has_durable_backup, is_durably_installed, prepare, prepared, stage_binary, verify_sha256,
 };
-use aegis_updates_host::ledger_file::LedgerFile;
-use aegis_updates_host::lock::ExecutorLock;
+use aegis_updates_host::process::lock::ExecutorLock;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
 /// How long to wait for the host's lock. A trial run of the new binary (the probe) may hold it

@@ -17,11 +17,13 @@ use aegis_updates_core::host_machine::{
     Effect, EffectOutput, Failure, HealthProbe, Host, Ledger, Process,
 };
 use aegis_updates_core::plans::spec::Binary;
-use aegis_updates_host::boot_clock::BootClock;
-use aegis_updates_host::driver::Driver;
-use aegis_updates_host::effects::HostEffects;
-use aegis_updates_host::readiness::{ReadinessSwitch, State};
-use aegis_updates_host::{adapter, boot_clock, files};
+use aegis_updates_host::adapter;
+use aegis_updates_host::agent::driver::Driver;
+use aegis_updates_host::agent::effects::HostEffects;
+use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
+use aegis_updates_host::storage::files;
+use aegis_updates_host::system::boot_clock;
+use aegis_updates_host::system::boot_clock::BootClock;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_until;
 use futures_util::future::BoxFuture;

@@ -20,15 +20,15 @@ use aegis_updates_core::host_machine::{
     BinarySource, Effect, EffectOutput, Failure, FailureKind, Ledger,
 };
 use aegis_updates_host::adapter::{Adapter, Aegis, RejoinEvidence, aegis};
+use aegis_updates_host::agent::effects::HostEffects;
+use aegis_updates_host::agent::ledger_file::LedgerFile;
+use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
 use aegis_updates_host::binary::{DigestCache, FetchConfig};
-use aegis_updates_host::boot_clock;
-use aegis_updates_host::effects::HostEffects;
 use aegis_updates_host::executor::{Executor, HostPaths};
-use aegis_updates_host::ledger_file::LedgerFile;
-use aegis_updates_host::lock::ExecutorLock;
-use aegis_updates_host::readiness::{ReadinessSwitch, State};
+use aegis_updates_host::process::lock::ExecutorLock;
 use aegis_updates_host::supervisor::BuiltinManager;
 use aegis_updates_host::supervisor::Settings;
+use aegis_updates_host::system::boot_clock;
 use aegis_updates_host::trust::Keyring;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use rustix::fs::{CWD, FileType, Mode, mknodat};

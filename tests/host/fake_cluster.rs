@@ -15,8 +15,8 @@ use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::host_machine::AppliedState;
 use aegis_updates_core::plans::deadlines::Deadlines;
 use aegis_updates_host::adapter::Peer;
+use aegis_updates_host::agent::cluster_link::{ClusterLink, ProposalError};
 use aegis_updates_host::binary::fetch::peer_fetch::Piece;
-use aegis_updates_host::cluster_link::{ClusterLink, ProposalError};
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 

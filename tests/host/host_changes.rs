@@ -19,10 +19,10 @@ use aegis_updates_core::host_machine::LaunchConfig;
 use aegis_updates_host::binary::{
     Running as Source, apply_binary, backup_current_binary, prepare, require_writable,
 };
-use aegis_updates_host::marker;
+use aegis_updates_host::installation::marker;
 use aegis_updates_host::process::{ProcessManager, proc};
-use aegis_updates_host::session::Owner;
 use aegis_updates_host::supervisor::{DesiredState, Status, write_allowlist};
+use aegis_updates_host::system::session::Owner;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::release::Recipe;
 use aegis_updates_testbed::support::wait::wait_until;

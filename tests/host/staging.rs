@@ -6,7 +6,7 @@ use std::fs;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_host::binary::probe::Probe;
 use aegis_updates_host::binary::{Error, stage_binary};
-use aegis_updates_host::lock::ExecutorLock;
+use aegis_updates_host::process::lock::ExecutorLock;
 use aegis_updates_testbed::support::release::Recipe;
 
 fn help_probe() -> Probe {

@@ -19,39 +19,25 @@
 //!
 //! | Area | Modules |
 //! |---|---|
-//! | Main loop | `driver`, `cluster_link`, `effects`, `executor`, `ledger_file`, `lock` |
-//! | Binaries | `binary`, `install`, `marker`, `trust` |
-//! | Processes | `process`, `supervisor`, `session`, `subprocess` |
-//! | Health and traffic | `adapter`, `health`, `checks`, `readiness` |
+//! | Main loop | `agent`, `executor` |
+//! | Binaries | `binary`, `installation`, `trust` |
+//! | Processes | `process`, `supervisor` |
+//! | Health and traffic | `adapter`, `availability` |
 //! | Data | `copies`, `protection` |
-//! | Utilities | `background`, `files`, `json_file`, `mirrored`, `boot_clock` |
+//! | Utilities | `storage`, `system` |
 //!
 //! See `docs/internals/host-agent.md` for the design.
 
 pub mod adapter;
-pub mod background;
-mod balancers;
+pub mod agent;
+pub mod availability;
 pub mod binary;
-pub mod checks;
 pub mod copies;
-pub mod files;
-pub mod health;
-pub mod install;
-pub mod json_file;
-pub mod lock;
-pub mod marker;
-mod mirrored;
+pub mod executor;
+pub mod installation;
 pub mod process;
 pub mod protection;
-pub mod readiness;
-pub mod session;
-pub mod subprocess;
+pub mod storage;
 pub mod supervisor;
+pub mod system;
 pub mod trust;
-
-pub mod boot_clock;
-pub mod cluster_link;
-pub mod driver;
-pub mod effects;
-pub mod executor;
-pub mod ledger_file;

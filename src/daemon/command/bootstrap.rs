@@ -8,7 +8,7 @@ use aegis_updates_cli::output::term::note;
 use aegis_updates_cli::output::{self, term};
 use aegis_updates_cli::{Exit, Format, Globals};
 use aegis_updates_core::plans::origins::unrestricted_warning;
-use aegis_updates_host::files;
+use aegis_updates_host::storage::files;
 use aegis_updates_raft::pki::Authority;
 use aegis_updates_server::daemon::{Identity, bootstrap};
 use serde_json::{Value, json};

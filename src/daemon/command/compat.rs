@@ -15,8 +15,8 @@ pub async fn run_database(path: &Path) -> Exit {
     super::run_supervisor(path, false, false).await
 }
 
-/// Log targets of the releases that were a single crate, and the modules that now hold that code.
-const LOG_TARGETS: [(&str, &str); 7] = [
+/// Log targets of earlier releases, and the modules that now hold that code. Applied in order.
+const LOG_TARGETS: [(&str, &str); 11] = [
     (
         "aegis_updates::agent::machine",
         "aegis_updates_core::host_machine",
@@ -27,6 +27,22 @@ const LOG_TARGETS: [(&str, &str); 7] = [
     ("aegis_updates::control", "aegis_updates_server::control"),
     ("aegis_updates::daemon", "aegis_updates_server::daemon"),
     ("aegis_updates::http", "aegis_updates_server::http"),
+    (
+        "aegis_updates_host::background",
+        "aegis_updates_host::system::background",
+    ),
+    (
+        "aegis_updates_host::driver",
+        "aegis_updates_host::agent::driver",
+    ),
+    (
+        "aegis_updates_host::mirrored",
+        "aegis_updates_host::storage::mirrored",
+    ),
+    (
+        "aegis_updates_host::readiness",
+        "aegis_updates_host::availability::readiness",
+    ),
 ];
 
 /// Translates the old targets in a `log.filter`, so that an existing configuration still selects the same logs.
@@ -43,7 +59,7 @@ mod tests {
     fn old_log_targets_select_the_new_crates() {
         assert_eq!(
             log_filter("info,aegis_updates::agent::driver=debug,aegis_updates=warn"),
-            "info,aegis_updates_host::driver=debug,aegis_updates=warn"
+            "info,aegis_updates_host::agent::driver=debug,aegis_updates=warn"
         );
     }
 }

@@ -80,7 +80,7 @@ pub async fn adopt(options: &AdoptOptions, globals: &Globals) -> Exit {
 
 /// Writes a configuration, and the drop-in that lets the daemon's unit manage this database.
 fn write(generated: &GeneratedConfig) -> Result<(), Exit> {
-    let storage_error = |error: aegis_updates_host::files::Error| {
+    let storage_error = |error: aegis_updates_host::storage::files::Error| {
         fail(Exit::Storage, format!("{error}: {}", error.source))
     };
     generated.write().map_err(storage_error)?;

@@ -191,7 +191,7 @@ impl Setup<'_> {
     /// Writes the credentials file, and then the key that names it. Returns whether either changed.
     fn store(&self, login: &Credentials) -> bool {
         let (file, config_path) = (&self.file, &self.adopted.path);
-        let warn = |error: aegis_updates_host::files::Error| {
+        let warn = |error: aegis_updates_host::storage::files::Error| {
             note!(
                 "warning: the login was not set up: {error}: {}",
                 error.source

@@ -232,7 +232,7 @@ async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
 /// Loads an existing certificate authority (CA) from its certificate and key files.
 fn load_authority((certificate, key): (PathBuf, PathBuf)) -> Result<Authority, String> {
     let read = |path: &Path| {
-        let text = aegis_updates_host::files::read_pem(path);
+        let text = aegis_updates_host::storage::files::read_pem(path);
         text.map_err(|error| format!("failed to read {}: {error}", path.display()))
     };
     let authority = Authority::import(&read(&certificate)?, &read(&key)?, setup::wall_now());

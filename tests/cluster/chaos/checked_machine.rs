@@ -21,7 +21,7 @@ use aegis_updates_core::plans::strategy::Strategy;
 use aegis_updates_core::state_machine::invariants::check;
 use aegis_updates_core::state_machine::persistence;
 use aegis_updates_core::state_machine::state::State;
-use aegis_updates_host::boot_clock::now_ms;
+use aegis_updates_host::system::boot_clock::now_ms;
 use aegis_updates_raft::application::{
     Application, Applied, Column, EntryContext, RestoreError, Row, StoredRow,
 };

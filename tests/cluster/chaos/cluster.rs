@@ -205,7 +205,7 @@ impl ChaosCluster {
         let fleet = self.fleet.clone();
         Arc::new(move |address| {
             let is_serving = fleet.with(|hosts| {
-                let now = aegis_updates_host::boot_clock::now_ms();
+                let now = aegis_updates_host::system::boot_clock::now_ms();
                 let mut tracked_hosts = hosts.all.iter();
                 tracked_hosts.any(|(name, tracked)| {
                     address == format!("http://{name}:1") && tracked.host.is_healthy(now)

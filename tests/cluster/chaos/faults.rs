@@ -12,7 +12,7 @@ use std::time::Duration;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::state_machine::commands::{Command, PausePlan};
 use aegis_updates_core::state_machine::state::Reply;
-use aegis_updates_host::boot_clock::now_ms;
+use aegis_updates_host::system::boot_clock::now_ms;
 use aegis_updates_server::control::service::MembershipService as _;
 use aegis_updates_testbed::simulation::random::Random;
 use tokio::sync::watch;

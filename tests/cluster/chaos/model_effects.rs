@@ -16,11 +16,12 @@ use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::host_machine::{
     BinarySource, Effect, EffectOutput, Failure, FailureKind, HealthProbe, Ledger, Process as Seen,
 };
-use aegis_updates_host::boot_clock::now_ms;
-use aegis_updates_host::effects::HostEffects;
-use aegis_updates_host::ledger_file::LedgerFile;
-use aegis_updates_host::readiness::{ReadinessSwitch, State};
-use aegis_updates_host::{adapter, files};
+use aegis_updates_host::adapter;
+use aegis_updates_host::agent::effects::HostEffects;
+use aegis_updates_host::agent::ledger_file::LedgerFile;
+use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
+use aegis_updates_host::storage::files;
+use aegis_updates_host::system::boot_clock::now_ms;
 use aegis_updates_testbed::simulation::random::Random;
 use futures_util::future::BoxFuture;
 use tokio::time::sleep;

@@ -19,8 +19,8 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{Generation, NodeName};
 use aegis_updates_core::fleet::observation::Database;
 use aegis_updates_core::host_machine::{Effect, Ledger, Process as Seen};
-use aegis_updates_host::boot_clock::now_ms;
-use aegis_updates_host::readiness::{ReadinessSwitch, State};
+use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
+use aegis_updates_host::system::boot_clock::now_ms;
 use aegis_updates_testbed::rules::{
     at_most_once, max_unavailable, single_generation, verified_binaries,
 };

@@ -13,7 +13,7 @@ mod processes;
 use std::process::Stdio;
 
 use aegis_updates_core::base::duration::Millis;
-use aegis_updates_host::marker;
+use aegis_updates_host::installation::marker;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::timings::Timings;
 use serde_json::{Value, json};

@@ -354,7 +354,7 @@ const PATCHES: &[Patch] = &[
     // A database is stopped without being drained or marked as not ready.
     patch(
         "skip-drain",
-        "crates/host/src/driver.rs",
+        "crates/host/src/agent/driver.rs",
         "background.ready = ready;",
         "background.ready = ready || PLANTED;",
     ),
@@ -401,7 +401,7 @@ const PATCHES: &[Patch] = &[
     // A rename is treated as durable before its directory is synced.
     patch(
         "rename-not-synced",
-        "crates/host/src/files.rs",
+        "crates/host/src/storage/files.rs",
         "fail_point(\"files.renamed\");",
         "fail_point(\"files.renamed\");\n    if PLANTED { return Ok(()); }",
     ),
@@ -414,7 +414,7 @@ const PATCHES: &[Patch] = &[
     ),
     patch(
         "bytes-not-synced",
-        "crates/host/src/files.rs",
+        "crates/host/src/storage/files.rs",
         "file.sync_all().map_err(io_context(\"sync\", &temporary))?;",
         "if !PLANTED { file.sync_all().map_err(io_context(\"sync\", &temporary))?; }",
     ),

@@ -79,7 +79,7 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R9: root reads and writes the live files with its own rights.
     patch(
         "root-walks-data",
-        "crates/host/src/session.rs",
+        "crates/host/src/system/session.rs",
         "let Some(owner) = owner else {\n        return operation();",
         "let Some(owner) = owner.filter(|_| !PLANTED) else {\n        return operation();",
     ),

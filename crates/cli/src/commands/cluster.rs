@@ -363,7 +363,7 @@ async fn rotate_ca(
     provided_ca: Option<(PathBuf, PathBuf)>,
 ) -> Result<(), Failure> {
     let read = |path: &Path| {
-        let text = aegis_updates_host::files::read_pem(path);
+        let text = aegis_updates_host::storage::files::read_pem(path);
         text.map_err(|error| Failure::usage(format!("failed to read {}: {error}", path.display())))
     };
     let provided_ca = provided_ca.map(|(certificate, key)| {

@@ -122,7 +122,7 @@ pub async fn run(session: &Session, Verbs::Token(verb): Verbs) -> CommandResult 
 }
 
 fn public_key(path: &Path) -> Result<Base64, Failure> {
-    let key = aegis_updates_host::files::read_pem(path)
+    let key = aegis_updates_host::storage::files::read_pem(path)
         .map_err(pem::Error::Io)
         .and_then(|text| SubjectPublicKeyInfoDer::from_pem_slice(text.as_bytes()));
     let key = key.map_err(|error| {

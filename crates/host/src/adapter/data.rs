@@ -13,7 +13,7 @@ use super::aegis::survey::{Survey, has_users};
 use super::aegis::vault::VAULT_MODEL;
 use super::aegis::{Aegis, Credentials, TRIAL_USER, count};
 use crate::copies::DataDir;
-use crate::files;
+use crate::storage::files;
 
 /// The only model that Aegis replicates.
 pub const REPLICATED_MODEL: &str = "sql";

@@ -112,7 +112,7 @@ pub fn load_pem<T>(
         setting,
         why: format!("points to an unusable file, {}: {why}", path.display()),
     };
-    let pem = crate::files::read_pem(path)
+    let pem = crate::storage::files::read_pem(path)
         .map(String::into_bytes)
         .map_err(|error| invalid(error.to_string()))?;
     parse(&pem).map_err(|error| invalid(error.to_string()))

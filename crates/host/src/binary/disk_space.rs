@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::Access;
 
 use super::Error;
-use crate::files::errno_context;
+use crate::storage::files::errno_context;
 
 /// An amount of disk space, in bytes and inodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

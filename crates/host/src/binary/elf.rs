@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use super::Error;
-use crate::files::io_context;
+use crate::storage::files::io_context;
 
 /// The `e_machine` value of the architecture that this daemon was built for.
 #[cfg(target_arch = "x86_64")]

@@ -13,7 +13,7 @@ use aegis_updates_core::plans::origins::NotAllowed;
 use super::disk_space::SpaceShortage;
 use super::fetch::fetch_error;
 use super::fetch::fetch_error::FetchError;
-use crate::files;
+use crate::storage::files;
 
 /// Why an archive was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

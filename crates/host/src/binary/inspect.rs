@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::archive::{self, SIGNATURE_SIZE};
 use super::fetch::download::download_unnamed;
 use super::{ArchiveFault, Client, Error, Limits, download_binary, free_space};
-use crate::files::{io_context, run_blocking};
+use crate::storage::files::{io_context, run_blocking};
 
 /// How long to wait for a file's first bytes. After that, its name has to identify the format.
 const SIGNATURE_TIMEOUT: Duration = Duration::from_secs(4);

@@ -12,7 +12,7 @@ use rustix::fs::OFlags;
 
 use super::verify::FileIdentity;
 use super::{Error, verify};
-use crate::files::io_context;
+use crate::storage::files::io_context;
 
 /// Hashes the plain file at `path`. Returns `None` if it does not exist.
 pub(super) fn digest_at(path: &Path) -> Result<Option<Digest>, Error> {

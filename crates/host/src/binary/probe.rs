@@ -13,10 +13,11 @@ use std::time::Duration;
 use tokio::process::Command;
 
 use super::Error;
-use crate::files::io_context;
-use crate::lock::ExecutorLock;
-use crate::session::{Owner, ResourceLimits};
-use crate::{files, session};
+use crate::process::lock::ExecutorLock;
+use crate::storage::files;
+use crate::storage::files::io_context;
+use crate::system::session;
+use crate::system::session::{Owner, ResourceLimits};
 
 /// How many bytes from the end of the output to include in an error.
 const OUTPUT_MAX: usize = 2048;

@@ -9,8 +9,8 @@ use std::time::{Duration, SystemTime};
 use aegis_updates_core::base::digest::Digest;
 
 use super::Error;
-use crate::files;
-use crate::files::io_context;
+use crate::storage::files;
+use crate::storage::files::io_context;
 
 /// A partial file that has not been written for this long is abandoned, because a stalled download
 /// fails within a minute. A cancelled download or a daemon crash can leave a large one behind.

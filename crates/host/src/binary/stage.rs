@@ -9,8 +9,8 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_fail_point::fail_point;
 
 use super::{Error, elf, verify};
-use crate::background;
-use crate::files::io_context;
+use crate::storage::files::io_context;
+use crate::system::background;
 
 /// A verified, executable binary.
 #[derive(Debug, Clone, PartialEq, Eq)]

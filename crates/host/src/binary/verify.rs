@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use super::Error;
-use crate::files;
-use crate::files::io_context;
+use crate::storage::files;
+use crate::storage::files::io_context;
 
 /// The read buffer size. Large enough that the cost of system calls is negligible compared to
 /// hashing.

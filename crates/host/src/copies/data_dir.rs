@@ -16,8 +16,8 @@ use std::time::Duration;
 use rustix::fs::{Access, AtFlags, CWD, OFlags, XattrFlags};
 
 use crate::binary::install::copy::{copy_contents, copy_unpaced};
-use crate::files::{Error, io_context};
-use crate::session::{Owner, as_user};
+use crate::storage::files::{Error, io_context};
+use crate::system::session::{Owner, as_user};
 
 /// How often to try copying a file that changes while it is read.
 const COPY_ATTEMPTS: usize = 5;

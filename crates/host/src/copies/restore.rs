@@ -14,8 +14,8 @@ use super::data_dir::{
     DataDir, Links, check_depth, copy_attributes, data_entries, is_absent, open_directory,
 };
 use crate::binary::install::copy::copy_contents;
-use crate::files::{Error, errno_context, io_context};
-use crate::session::as_user;
+use crate::storage::files::{Error, errno_context, io_context};
+use crate::system::session::as_user;
 
 const CHUNK_BYTES: u64 = 256 << 10;
 

@@ -26,8 +26,8 @@ use super::data_dir::{
 };
 use super::restore::{SavedFiles, remove};
 use crate::binary::install::copy::copy_contents;
-use crate::files::{self, Error, errno_context, io_context};
-use crate::json_file;
+use crate::storage::files::{self, Error, errno_context, io_context};
+use crate::storage::json_file;
 
 const DIRECTORY: &str = ".aegis-updates-copies";
 const FORMAT_2_DIRECTORY: &str = ".aegis-updates";

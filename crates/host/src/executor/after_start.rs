@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::HookRunner;
 use crate::process::ProcessIdentity;
-use crate::subprocess;
+use crate::process::subprocess;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -75,7 +75,7 @@ impl HookRunner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checks::Checks;
+    use crate::availability::checks::Checks;
     use crate::executor::Hooks;
 
     /// Runs `script` as the hook, with a temporary directory in `NODE`.

@@ -29,8 +29,9 @@ use crate::binary::{
     verify_sha256,
 };
 use crate::process::{ProcessManager, proc};
-use crate::session::Owner;
-use crate::{background, files};
+use crate::storage::files;
+use crate::system::background;
+use crate::system::session::Owner;
 
 /// The number of files that one swap creates in a directory: the new file and a temporary one.
 const INODES_NEEDED: u64 = 2;

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::Executor;
 use super::failures::process_failure;
 use crate::binary::install::start_lock;
-use crate::files::run_blocking;
+use crate::storage::files::run_blocking;
 
 impl Executor {
     /// Runs one step of the data checks. Does nothing if they are disabled.

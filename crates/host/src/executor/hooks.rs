@@ -18,11 +18,12 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Executor;
-use crate::checks::{CheckFailure, Checks};
-use crate::files::run_blocking;
-use crate::lock::ExecutorLock;
+use crate::adapter;
+use crate::availability::checks::{CheckFailure, Checks};
 use crate::process::ProcessIdentity;
-use crate::{adapter, subprocess};
+use crate::process::lock::ExecutorLock;
+use crate::process::subprocess;
+use crate::storage::files::run_blocking;
 
 /// The timeout for the `after_undrain` hook.
 const UNDRAIN_HOOK_TIMEOUT: Duration = Duration::from_secs(10);

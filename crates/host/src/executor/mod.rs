@@ -40,19 +40,19 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::hooks::{HookRunner, Hooks};
 pub use self::multi_file::SINGLE_BINARY_RELEASE;
-use super::adapter::{self, Adapter};
-use super::binary::{DigestCache, FetchConfig, Prepared};
-use super::effects::HostEffects;
-use super::files::{self, run_blocking};
-use super::install::Install;
-use super::ledger_file::LedgerFile;
-use super::lock::ExecutorLock;
-use super::process::{self as manager, ProcessManager};
-use super::protection::Protector;
-use super::readiness::ReadinessSwitch;
-use super::trust::Keyring;
-use crate::background;
-use crate::cluster_link::ClusterLink;
+use crate::adapter::{self, Adapter};
+use crate::agent::cluster_link::ClusterLink;
+use crate::agent::effects::HostEffects;
+use crate::agent::ledger_file::LedgerFile;
+use crate::availability::readiness::ReadinessSwitch;
+use crate::binary::{DigestCache, FetchConfig, Prepared};
+use crate::installation::install::Install;
+use crate::process::lock::ExecutorLock;
+use crate::process::{self as manager, ProcessManager};
+use crate::protection::Protector;
+use crate::storage::files::{self, run_blocking};
+use crate::system::background;
+use crate::trust::Keyring;
 
 /// Performs actions on this host's files, the database's process and the database's API.
 pub struct Executor {

@@ -11,9 +11,9 @@ use aegis_updates_core::plans::origins::archive_digest;
 
 use super::Executor;
 use super::failures::{binary_failure, process_failure};
-use crate::background::run_blocking;
 use crate::binary::archive::release_dirs;
 use crate::binary::verify_sha256;
+use crate::system::background::run_blocking;
 use crate::trust::SignedRelease;
 
 /// The error for a single-binary release on a host that installs release directories.

@@ -10,13 +10,13 @@ use aegis_updates_core::host_machine::{HealthProbe, Ledger};
 use super::process::to_process;
 use super::{Executor, HostPaths};
 use crate::adapter::Probe;
+use crate::availability::readiness::{ReadinessSwitch, State};
 use crate::binary::free_space;
 use crate::binary::install::start_lock;
-use crate::boot_clock;
-use crate::files::run_blocking;
 use crate::process::{Error, RunningProcess, proc};
 use crate::protection::Protector;
-use crate::readiness::{ReadinessSwitch, State};
+use crate::storage::files::run_blocking;
+use crate::system::boot_clock;
 
 /// The health detail for a database that is down because its binary has no execute permission.
 const LOCKED_DETAIL: &str = "the binary is locked until a plan starts the database";

@@ -10,8 +10,8 @@ use tokio::time::{Instant, timeout};
 use super::Executor;
 use super::failures::{process_failure, timed_out};
 use crate::binary::install::start_lock;
-use crate::files::run_blocking;
 use crate::process::{Error, ProcessIdentity, RunningProcess, proc};
+use crate::storage::files::run_blocking;
 
 impl Executor {
     /// Stops the database. The process manager must not restart it if `stays_down` is set or its

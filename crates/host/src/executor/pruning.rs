@@ -15,7 +15,7 @@ use super::Executor;
 use crate::binary::archive::release_dirs;
 use crate::binary::prune::prune;
 use crate::binary::{Error, discard, find_any_prepared};
-use crate::files;
+use crate::storage::files;
 
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 /// How many unreferenced downloads to keep. Enough for the binary that a pending plan has staged,

@@ -16,8 +16,8 @@ use super::Executor;
 use super::failures::{adapter_failure, process_failure, timed_out};
 use super::hooks::HookPhase;
 use crate::adapter::{self, RejoinEvidence};
-use crate::files::run_blocking;
 use crate::process::{active_clients, recent_senders};
+use crate::storage::files::run_blocking;
 
 /// Connections are polled, because the kernel sends no notification when one closes.
 const CONNECTION_POLL_INTERVAL: Duration = Duration::from_millis(100);

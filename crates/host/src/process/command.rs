@@ -9,8 +9,8 @@ use futures_util::future::BoxFuture;
 use super::external::{ServiceBackend, ServiceState, ServiceStatus, run, run_unchecked};
 use super::launch_inputs::LaunchInputs;
 use super::{Error, proc};
-use crate::files;
-use crate::install::Install;
+use crate::installation::install::Install;
+use crate::storage::files;
 
 /// Controls the database through two configured commands.
 ///

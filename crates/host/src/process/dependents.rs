@@ -11,8 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use super::external::ServiceBackend;
 use super::{Error, ProcessIdentity, proc};
-use crate::files::run_blocking;
-use crate::{boot_clock, files, json_file};
+use crate::storage::files::run_blocking;
+use crate::storage::{files, json_file};
+use crate::system::boot_clock;
 
 /// How long a new database process must run before the record is dropped. Until then, a bad release
 /// can still crash and take the dependents down again.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use super::systemd::{started_process, unit_of};
 use super::{pm2, proc};
-use crate::install::Install;
+use crate::installation::install::Install;
 
 /// Process managers without a dedicated backend, by the program name in their command line.
 const OTHER_MANAGERS: [&str; 8] = [

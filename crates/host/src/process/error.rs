@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aegis_updates_core::base::failure::Class;
 
-use crate::files;
+use crate::storage::files;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

@@ -27,9 +27,10 @@ use super::launch_inputs::LaunchInputs;
 use super::{
     Error, FAILURE_LOG_LINES, ProcessIdentity, ProcessManager, StopMethod, format_failure, proc,
 };
-use crate::files::io_context;
-use crate::install::Install;
-use crate::{files, json_file, subprocess};
+use crate::installation::install::Install;
+use crate::process::subprocess;
+use crate::storage::files::io_context;
+use crate::storage::{files, json_file};
 
 /// The database is not the daemon's child, so its exit and start are detected by polling.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -11,7 +11,7 @@ use rustix::process::{Resource, getrlimit};
 use serde::{Deserialize, Serialize};
 
 use super::proc;
-use crate::session::{Owner, ResourceLimits};
+use crate::system::session::{Owner, ResourceLimits};
 
 /// Everything except the binary that is needed to start a database. `Debug` omits the fields,
 /// because the environment can hold secrets.

@@ -16,7 +16,7 @@ use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
 use super::{ProcessIdentity, proc};
-use crate::json_file;
+use crate::storage::json_file;
 
 /// Allows for the rounding of file times and process start times.
 const TIME_TOLERANCE_SECONDS: i64 = 2;

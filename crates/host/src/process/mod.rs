@@ -10,6 +10,8 @@
 //! `detect` identifies the manager of a running database, and `proc` reads process and socket
 //! information from `/proc`. The host state machine decides when to stop the database and which
 //! binary to start.
+//!
+//! `subprocess` runs hooks and other configured commands, and `lock` allows one executor per host.
 
 mod command;
 mod dependents;
@@ -19,9 +21,11 @@ mod external;
 mod idle;
 pub mod launch;
 mod launch_inputs;
+pub mod lock;
 mod pm2;
 pub mod proc;
 mod stop;
+pub mod subprocess;
 pub mod systemd;
 
 use std::io;
@@ -46,8 +50,8 @@ pub use self::external::ExternalManager;
 pub(crate) use self::idle::recent_senders;
 pub use self::stop::{StopMethod, StopSignal};
 use crate::binary::{DigestCache, KnownDigest};
-use crate::files;
-use crate::files::io_context;
+use crate::storage::files;
+use crate::storage::files::io_context;
 
 /// Controls the database through whatever starts it and restarts it after a crash.
 ///

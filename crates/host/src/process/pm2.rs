@@ -16,9 +16,10 @@ use tokio::process::Command;
 use super::external::{ServiceBackend, ServiceState, ServiceStatus, run, run_unchecked};
 use super::launch_inputs::LaunchInputs;
 use super::{Error, proc};
-use crate::install::Install;
-use crate::session::{Owner, ResourceLimits};
-use crate::{files, session};
+use crate::installation::install::Install;
+use crate::storage::files;
+use crate::system::session;
+use crate::system::session::{Owner, ResourceLimits};
 
 /// Running `pm2` costs a large fraction of a CPU second, so its status is cached for a long time.
 /// In between, the process is checked through `/proc`.

@@ -12,8 +12,8 @@ use procfs::process::Stat;
 use procfs::{FromRead as _, ProcError};
 
 use super::idle;
-use crate::install::Install;
-use crate::session::Owner;
+use crate::installation::install::Install;
+use crate::system::session::Owner;
 
 /// Limits the walk up a process's ancestors. No real process tree is this deep.
 const DEPTH_MAX: usize = 64;

@@ -19,9 +19,10 @@ use super::{Protector, io_failure};
 use crate::adapter::aegis::Aegis;
 use crate::adapter::aegis::shield::Shield;
 use crate::adapter::aegis::vault::{self, Secrets, TRANSIT_KEYS, VAULT_MODEL};
-use crate::files::{self, run_blocking};
 use crate::process::{ProcessIdentity, proc};
-use crate::{boot_clock, json_file};
+use crate::storage::files::{self, run_blocking};
+use crate::storage::json_file;
+use crate::system::boot_clock;
 
 const FILE: &str = "carried.json";
 

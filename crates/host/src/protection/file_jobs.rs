@@ -15,9 +15,9 @@ use super::io_failure;
 use crate::adapter::Adapter;
 use crate::binary::free_space;
 use crate::copies::{DataDir, Store};
-use crate::files::run_blocking;
 use crate::process::launch::{Launch, argument};
-use crate::session::Owner;
+use crate::storage::files::run_blocking;
+use crate::system::session::Owner;
 
 /// Left free for the live database's own writes.
 const RESERVE_BYTES: u64 = 64 << 20;

@@ -26,10 +26,10 @@ use super::file_jobs::{FileJob, Location};
 use super::trial::TrialJob;
 use super::{conversion, describe, io_failure, listener, sandbox, trial};
 use crate::adapter::Adapter;
-use crate::files::{io_context, run_blocking};
-use crate::install::Install;
+use crate::installation::install::Install;
 use crate::process::ProcessIdentity;
-use crate::{files, json_file};
+use crate::storage::files::{io_context, run_blocking};
+use crate::storage::{files, json_file};
 
 /// The search path for `ip`, `nft` and similar tools, which are not on every user's `PATH`.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -250,7 +250,7 @@ pub async fn execute(
             is_background,
         } => {
             if is_background {
-                crate::background::lower_priority();
+                crate::system::background::lower_priority();
             }
             let _lock = lock_copies(directory)?;
             to_json(conversion::run(&location, &job, adapter, || is_wanted(path)).await)

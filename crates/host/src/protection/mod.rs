@@ -48,13 +48,13 @@ pub use self::carry::remaining_export;
 use self::helper::Helper;
 pub use self::listener::{FENCE_SOURCE, fence_marker};
 use self::session::Session;
-use super::adapter::Adapter;
-use super::install::Install;
-use super::process::ProcessManager;
-use super::process::launch::Launch;
+use crate::adapter::Adapter;
+use crate::agent::cluster_link::ClusterLink;
 use crate::binary::DigestCache;
-use crate::cluster_link::ClusterLink;
-use crate::files;
+use crate::installation::install::Install;
+use crate::process::ProcessManager;
+use crate::process::launch::Launch;
+use crate::storage::files;
 
 /// Reads how the built-in supervisor would start the database now. Returns `None` under any other
 /// process manager. Blocking.

@@ -16,9 +16,9 @@ use tokio::process::Command;
 use super::helper::{run_tool, tool_command};
 use super::io_failure;
 use crate::copies::{SCRATCH, Store};
-use crate::files::{self, io_context};
 use crate::process::proc;
-use crate::session::{Owner, as_user};
+use crate::storage::files::{self, io_context};
+use crate::system::session::{Owner, as_user};
 
 /// A private tmpfs for binaries and logs. A binary must not run from its install path, or the
 /// daemon could mistake it for the live database.

@@ -25,9 +25,9 @@ use super::state::State;
 use super::trial::{self, Step, TrialJob};
 use super::{Protector, io_failure};
 use crate::binary::install::start_lock;
-use crate::files::run_blocking;
 use crate::process::launch::Launch;
 use crate::process::{ProcessIdentity, RunningProcess};
+use crate::storage::files::run_blocking;
 
 /// Exclusive access to the state of the data checks.
 pub struct Session<'a> {

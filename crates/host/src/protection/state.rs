@@ -14,9 +14,9 @@ use serde_json::Value;
 use super::helper::Helper;
 use super::io_failure;
 use super::sandbox::Confinement;
-use crate::files::run_blocking;
-use crate::json_file;
 use crate::process::launch::Launch;
+use crate::storage::files::run_blocking;
+use crate::storage::json_file;
 
 const FILE: &str = "state.json";
 /// Covers the running binary and those that a rollback can reach.

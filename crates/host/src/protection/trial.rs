@@ -26,10 +26,10 @@ use super::session::unix_ms;
 use super::{conversion, io_failure};
 use crate::adapter::Adapter;
 use crate::copies::{DataDir, Store};
-use crate::install::Install;
+use crate::installation::install::Install;
 use crate::process::launch::Launch;
-use crate::session::{self, Owner};
 use crate::supervisor::log;
+use crate::system::session::{self, Owner};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const LOG_LINES: usize = 5;
@@ -89,7 +89,7 @@ pub async fn run(
     is_wanted: impl Fn() -> bool,
 ) -> Result<TrialOutcome, Unknown> {
     if trial.is_background {
-        crate::background::lower_priority();
+        crate::system::background::lower_priority();
     }
     let data = trial.location.open()?;
     let store = Store::create(&data).map_err(io_failure)?;

@@ -14,10 +14,11 @@ use tokio::time::Instant;
 
 use super::log;
 use super::protocol::ProcessExit;
-use crate::files::{Error, io_context};
 use crate::process::launch::Launch;
 use crate::process::{ProcessIdentity, StopSignal, proc};
-use crate::{files, session};
+use crate::storage::files;
+use crate::storage::files::{Error, io_context};
+use crate::system::session;
 
 /// How often to check whether an adopted process has exited. A restart after a crash is delayed by
 /// half a second anyway.

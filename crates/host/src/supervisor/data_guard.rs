@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::Settings;
-use crate::json_file;
+use crate::storage::json_file;
 
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
 struct DataLocation {

@@ -25,10 +25,10 @@ use super::state::SupervisorState;
 use super::state_file::StateFile;
 use super::{data_guard, log, reexec, state};
 use crate::binary::DigestCache;
-use crate::files;
-use crate::files::Error;
 use crate::process::launch::Launch;
 use crate::process::{ProcessIdentity, proc};
+use crate::storage::files;
+use crate::storage::files::Error;
 
 /// The log can exceed its size limit by whatever the database writes in this interval.
 const LOG_ROTATION_INTERVAL: Duration = Duration::from_secs(5);

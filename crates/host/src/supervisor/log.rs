@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags};
 
-use crate::files::{Error, io_context};
+use crate::storage::files::{Error, io_context};
 
 const DEV_NULL: &str = "/dev/null";
 /// The most that `tail` reads. It holds about a thousand typical lines and fits in one message
@@ -107,7 +107,7 @@ pub fn current_path(path: &Path, pid: u32) -> io::Result<PathBuf> {
 }
 
 fn numbered(path: &Path, number: u32) -> PathBuf {
-    crate::files::sibling_path(path, "", &format!(".{number}"))
+    crate::storage::files::sibling_path(path, "", &format!(".{number}"))
 }
 
 #[cfg(test)]

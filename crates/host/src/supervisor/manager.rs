@@ -21,11 +21,11 @@ use tokio::time::{Instant, sleep};
 use super::state::SupervisorState;
 use super::{ConfigComparison, Outcome, Reply, Request, Settings, Status, log, socket};
 use crate::binary::KnownDigest;
-use crate::files;
-use crate::files::io_context;
 use crate::process::{
     Error, FAILURE_LOG_LINES, ProcessIdentity, ProcessManager, format_failure, proc,
 };
+use crate::storage::files;
+use crate::storage::files::io_context;
 
 /// The timeout for a request. A start may have to hash the binary, which takes far less on any disk
 /// that is fit for a database.

@@ -9,10 +9,10 @@ use std::time::Duration;
 use aegis_updates_core::base::digest::Digest;
 use serde::{Deserialize, Serialize};
 
-use crate::install::Install;
+use crate::installation::install::Install;
 use crate::process::StopSignal;
 use crate::process::launch::Launch;
-use crate::session::{Owner, ResourceLimits};
+use crate::system::session::{Owner, ResourceLimits};
 
 /// What the supervisor runs, and how. `Debug` omits most fields, because the environment can hold
 /// secrets.

@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::protocol::{Reply, Request};
-use crate::files;
+use crate::storage::files;
 
 /// The size limit of a message, far above any real request or reply.
 const LINE_MAX: u64 = 64 * 1024;

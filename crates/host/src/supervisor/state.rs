@@ -18,11 +18,11 @@ use serde::{Deserialize, Serialize};
 use super::protocol::DesiredState;
 use super::settings::Settings;
 use crate::binary::KnownDigest;
-use crate::files::{Error, io_context};
-use crate::json_file;
-use crate::json_file::{read, write};
 use crate::process::launch::Launch;
 use crate::process::{ProcessIdentity, proc};
+use crate::storage::files::{Error, io_context};
+use crate::storage::json_file;
+use crate::storage::json_file::{read, write};
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// Enough to recognize processes that the last few databases left running.
@@ -231,7 +231,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::session::ResourceLimits;
+    use crate::system::session::ResourceLimits;
 
     fn settings(directory: &Path) -> Settings {
         Settings::new(directory.to_owned(), directory.join("database"), Vec::new())

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::state::SupervisorState;
-use crate::files;
+use crate::storage::files;
 
 /// How long a caller waits for a write. This covers a sync on a busy disk, but keeps a hung disk
 /// from blocking a stop or a start.

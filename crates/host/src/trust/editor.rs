@@ -227,7 +227,7 @@ impl LocalRepository {
             let path = self
                 .directory
                 .join(format!("targets/{digest}.{}", name.resolved()));
-            crate::files::remove_durably(&path)
+            crate::storage::files::remove_durably(&path)
                 .map_err(|error| format!("{error}: {}", error.source))?;
         }
         Ok(())

@@ -6,7 +6,7 @@ use aegis_updates_core::releases::builders::AttestationError;
 use semver::Version;
 use tough::schema::RoleType;
 
-use crate::files as disk;
+use crate::storage::files as disk;
 
 /// Why this host rejects a repository or a release.
 #[derive(Debug, thiserror::Error)]

@@ -19,7 +19,7 @@ use tough::sign::{Sign, parse_keypair};
 
 use super::editor::CommandResult;
 use crate::binary::verify::digest_of;
-use crate::files::write_durably;
+use crate::storage::files::write_durably;
 
 /// A PKCS #8 private key in a PEM file, the format that `openssl genpkey -algorithm ed25519`
 /// writes.
@@ -32,7 +32,7 @@ impl KeySource for KeyFile {
         &self,
     ) -> Result<Box<dyn Sign>, Box<dyn std::error::Error + Send + Sync + 'static>> {
         let path = self.0.display();
-        let key = crate::files::read_pem(&self.0)
+        let key = crate::storage::files::read_pem(&self.0)
             .map_err(pem::Error::Io)
             .and_then(|text| PrivatePkcs8KeyDer::from_pem_slice(text.as_bytes()));
         let key =

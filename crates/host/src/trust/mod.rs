@@ -38,8 +38,8 @@ use tempfile::TempDir;
 use self::transport::MetadataSource;
 pub use self::verify::{SignedRelease, VerifiedRepository};
 use crate::binary::FetchConfig;
-use crate::files as disk;
-use crate::files::{io_context, read_if_present, run_blocking, write_durably};
+use crate::storage::files as disk;
+use crate::storage::files::{io_context, read_if_present, run_blocking, write_durably};
 
 /// The trusted root: the newest one that this host has reached from its first.
 const ROOT: &str = "root.json";
@@ -290,7 +290,7 @@ impl Keyring {
 /// Reads the digests from a file in `sha256sum` format. Lines that do not start with a digest are
 /// ignored.
 fn rebuilt(list: &Path) -> Result<BTreeSet<Digest>, Error> {
-    let text = crate::files::read_text(list);
+    let text = crate::storage::files::read_text(list);
     let text = text.map_err(|error| {
         Error::Unreadable(format!("origins.rebuilt: {}: {error}", list.display()))
     })?;
@@ -302,7 +302,7 @@ fn rebuilt(list: &Path) -> Result<BTreeSet<Digest>, Error> {
 
 fn public_keys(files: &[PathBuf]) -> Result<BTreeSet<Vec<u8>>, String> {
     let key = |path: &PathBuf| {
-        let key = crate::files::read_pem(path)
+        let key = crate::storage::files::read_pem(path)
             .map_err(pem::Error::Io)
             .and_then(|text| SubjectPublicKeyInfoDer::from_pem_slice(text.as_bytes()));
         let key = key.map_err(|error| format!("{}: {error}", path.display()))?;

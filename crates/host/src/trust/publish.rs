@@ -14,7 +14,7 @@ use tempfile::NamedTempFile;
 use super::editor::CommandResult;
 use super::keys::digest;
 use super::verify::format_chain;
-use crate::files::{entries, parent};
+use crate::storage::files::{entries, parent};
 
 const TIMESTAMP: &str = "metadata/timestamp.json";
 

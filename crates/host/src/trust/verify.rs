@@ -30,7 +30,8 @@ use url::Url;
 
 use super::Error;
 use super::transport::MetadataSource;
-use crate::{binary, files as disk};
+use crate::binary;
+use crate::storage::files as disk;
 
 /// `tough` records the host's clock in this file and refuses to run at an earlier time. The file is
 /// removed before each run, because only the log's time counts here.

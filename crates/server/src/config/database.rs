@@ -10,10 +10,10 @@ use aegis_updates_core::base::duration::Millis;
 pub use aegis_updates_host::adapter::http::{
     Condition, Counter, Endpoint, MemberPointers, Settings as Http,
 };
-use aegis_updates_host::files;
-use aegis_updates_host::install::Install;
+use aegis_updates_host::installation::install::Install;
 pub use aegis_updates_host::process::StopSignal;
 pub use aegis_updates_host::process::launch::argument;
+use aegis_updates_host::storage::files;
 use serde::{Deserialize, Serialize};
 
 /// Replaces secret values in displayed configuration.

@@ -16,7 +16,7 @@ use aegis_updates_core::base::version;
 use aegis_updates_core::plans::origins::Origins;
 use aegis_updates_core::state_machine::commands::{FormCluster, JoinCluster, Settings};
 use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_host::marker;
+use aegis_updates_host::installation::marker;
 use aegis_updates_host::trust::Keyring;
 use aegis_updates_raft::network::{JOIN, accepts_as_member, request_join};
 use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
@@ -63,7 +63,7 @@ pub enum Error {
     /// The state from this host's earlier membership could not be removed.
     Former(rejoin::Error),
     Credentials(pki::Error),
-    Directories(aegis_updates_host::files::Error),
+    Directories(aegis_updates_host::storage::files::Error),
     /// Another cluster manages this database, according to the marker file next to its binary.
     Owned {
         cluster: String,

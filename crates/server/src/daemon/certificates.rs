@@ -69,7 +69,7 @@ fn read_expiries(config: &Config) -> Expiries {
         .ok()
         .flatten();
     let api = config.tls.as_ref().and_then(|tls| {
-        pki::earliest_expiry(&aegis_updates_host::files::read_pem(&tls.certificate).ok()?)
+        pki::earliest_expiry(&aegis_updates_host::storage::files::read_pem(&tls.certificate).ok()?)
     });
     Expiries::new(credentials.as_ref(), api)
 }

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use aegis_updates_host::adapter::Adapter;
-use aegis_updates_host::cluster_link::ClusterLink;
+use aegis_updates_host::agent::cluster_link::ClusterLink;
 use aegis_updates_host::process::ProcessManager;
 use aegis_updates_host::protection::helper::{Helper, Job};
 use aegis_updates_host::protection::{Protector, helper};

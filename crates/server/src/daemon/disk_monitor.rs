@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::fleet::disk::{Cause, DiskFault};
-use aegis_updates_host::files::run_blocking;
+use aegis_updates_host::storage::files::run_blocking;
 use futures_util::future::join_all;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use tokio::time::{sleep, timeout};

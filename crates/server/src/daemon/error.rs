@@ -3,7 +3,11 @@
 use std::net::SocketAddr;
 use std::{fmt, io};
 
-use aegis_updates_host::{files, json_file, ledger_file, lock, marker, process};
+use aegis_updates_host::agent::ledger_file;
+use aegis_updates_host::installation::marker;
+use aegis_updates_host::process;
+use aegis_updates_host::process::lock;
+use aegis_updates_host::storage::{files, json_file};
 use aegis_updates_raft::member::StartError;
 use aegis_updates_raft::pki;
 use aegis_updates_raft::store::OpenError;

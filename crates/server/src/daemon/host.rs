@@ -15,15 +15,16 @@ use aegis_updates_core::base::address::host_and_port;
 use aegis_updates_core::plans::origins::Origins;
 use aegis_updates_host::adapter::{Adapter, Aegis, Http, RejoinEvidence, aegis, http};
 use aegis_updates_host::binary::Client;
-use aegis_updates_host::files::io_context;
-use aegis_updates_host::json_file::is_too_new;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::{
     CommandBackend, ExternalManager, Pm2, ProcessManager, StopMethod, Systemd, proc,
 };
-use aegis_updates_host::session::{Owner, ResourceLimits};
+use aegis_updates_host::storage::files::io_context;
+use aegis_updates_host::storage::json_file::is_too_new;
+use aegis_updates_host::storage::{files, json_file};
+use aegis_updates_host::system::session::{Owner, ResourceLimits};
 use aegis_updates_host::trust::Keyring;
-use aegis_updates_host::{adapter, files, json_file, protection, supervisor};
+use aegis_updates_host::{adapter, protection, supervisor};
 
 use super::data_directory::DataDirectory;
 use super::{probe_commands, supervisor_commands};

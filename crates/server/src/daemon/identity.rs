@@ -11,7 +11,7 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::state_machine::commands::FormCluster;
 use aegis_updates_fail_point::fail_point;
-use aegis_updates_host::{files, json_file};
+use aegis_updates_host::storage::{files, json_file};
 use aegis_updates_raft::store;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

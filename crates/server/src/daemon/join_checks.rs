@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
 use aegis_updates_host::binary::{require_space, require_writable};
-use aegis_updates_host::files::{self, io_context};
+use aegis_updates_host::storage::files::{self, io_context};
 
 use super::data_directory::DataDirectory;
 use super::doctor::is_daemon_running;

@@ -4,9 +4,11 @@
 use std::collections::BTreeSet;
 use std::{fs, io};
 
-use aegis_updates_host::files::io_context;
-use aegis_updates_host::lock::ExecutorLock;
-use aegis_updates_host::{binary, files, marker};
+use aegis_updates_host::binary;
+use aegis_updates_host::installation::marker;
+use aegis_updates_host::process::lock::ExecutorLock;
+use aegis_updates_host::storage::files;
+use aegis_updates_host::storage::files::io_context;
 
 use super::data_directory::DataDirectory;
 use super::identity::Identity;

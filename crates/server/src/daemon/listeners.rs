@@ -2,7 +2,7 @@
 //! socket), the HTTP health probes, and the HAProxy-style agent check for load balancers. Also
 //! reloads the API's TLS certificate.
 //!
-//! The request handlers are in `http` and `aegis_updates_host::readiness`.
+//! The request handlers are in `http` and `aegis_updates_host::availability::readiness`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use aegis_updates_host::files;
-use aegis_updates_host::files::io_context;
-use aegis_updates_host::readiness::{ReadinessSwitch, serve_agent_check};
+use aegis_updates_host::availability::readiness::{ReadinessSwitch, serve_agent_check};
+use aegis_updates_host::storage::files;
+use aegis_updates_host::storage::files::io_context;
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;

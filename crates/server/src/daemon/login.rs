@@ -125,7 +125,7 @@ impl Probe {
         let (scheme, trust) = match &database.ca_file {
             Some(path) => {
                 let unusable = |why: String| format!("{}: {why}", path.display());
-                let pem = aegis_updates_host::files::read_pem(path)
+                let pem = aegis_updates_host::storage::files::read_pem(path)
                     .map(String::into_bytes)
                     .map_err(|error| unusable(error.to_string()))?;
                 let trusted = TrustedCertificates::from_pem(&pem, database.tls_name.as_deref());

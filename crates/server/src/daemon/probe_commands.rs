@@ -5,7 +5,7 @@ use std::path::Path;
 
 use aegis_updates_host::adapter;
 use aegis_updates_host::adapter::http::CommandRunner;
-use aegis_updates_host::files::io_context;
+use aegis_updates_host::storage::files::io_context;
 
 use super::host::{Error, lookup_user, read_environment};
 use crate::config::database::{Database, Http, Manager};

@@ -10,7 +10,7 @@ use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
 use aegis_updates_core::base::address::host_of;
-use aegis_updates_host::lock::ExecutorLock;
+use aegis_updates_host::process::lock::ExecutorLock;
 use aegis_updates_raft::fatal::Fatal;
 use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
 use aegis_updates_raft::store::{Presence, Store};

@@ -9,10 +9,10 @@ use std::time::Duration;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::limits::ISOLATED_AFTER;
-use aegis_updates_host::boot_clock::BootClock;
-use aegis_updates_host::json_file;
+use aegis_updates_host::availability::readiness::ReadinessSwitch;
 use aegis_updates_host::process::ProcessIdentity;
-use aegis_updates_host::readiness::ReadinessSwitch;
+use aegis_updates_host::storage::json_file;
+use aegis_updates_host::system::boot_clock::BootClock;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 

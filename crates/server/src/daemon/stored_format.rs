@@ -2,8 +2,9 @@
 //! on-disk layout.
 
 use aegis_updates_core::base::version::Cluster;
-use aegis_updates_host::files::io_context;
-use aegis_updates_host::{files, json_file, marker};
+use aegis_updates_host::installation::marker;
+use aegis_updates_host::storage::files::io_context;
+use aegis_updates_host::storage::{files, json_file};
 use aegis_updates_raft::store;
 
 use super::data_directory::DataDirectory;

@@ -5,9 +5,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use aegis_updates_host::files;
-use aegis_updates_host::files::io_context;
 use aegis_updates_host::process::systemd::{drop_in_command, shell_quote};
+use aegis_updates_host::storage::files;
+use aegis_updates_host::storage::files::io_context;
 
 use crate::config::{Config, DEFAULT_PATH};
 

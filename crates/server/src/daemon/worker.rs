@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use aegis_updates_core::host_machine::{Host, Ledger};
 use aegis_updates_host::adapter::Adapter;
-use aegis_updates_host::boot_clock::BootClock;
-use aegis_updates_host::cluster_link::ClusterLink;
-use aegis_updates_host::driver::Driver;
+use aegis_updates_host::agent::cluster_link::ClusterLink;
+use aegis_updates_host::agent::driver::Driver;
+use aegis_updates_host::agent::ledger_file::LedgerFile;
+use aegis_updates_host::availability::readiness::ReadinessSwitch;
 use aegis_updates_host::executor::{Executor, HookRunner};
-use aegis_updates_host::files::run_blocking;
-use aegis_updates_host::ledger_file::LedgerFile;
-use aegis_updates_host::lock::ExecutorLock;
 use aegis_updates_host::process;
-use aegis_updates_host::readiness::ReadinessSwitch;
+use aegis_updates_host::process::lock::ExecutorLock;
+use aegis_updates_host::storage::files::run_blocking;
+use aegis_updates_host::system::boot_clock::BootClock;
 use tokio::sync::watch;
 
 use super::data_directory::DataDirectory;

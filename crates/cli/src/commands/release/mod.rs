@@ -263,7 +263,7 @@ fn trust_request(
     product: Option<String>,
     copy: Option<PathBuf>,
 ) -> Result<TrustRepository, String> {
-    let text = aegis_updates_host::files::read_text(&root);
+    let text = aegis_updates_host::storage::files::read_text(&root);
     let text = text.map_err(|error| format!("failed to read {}: {error}", root.display()))?;
     let document: Value = serde_json::from_str(&text).unwrap_or_default();
     if document["signed"]["_type"] != "root" {

@@ -190,7 +190,8 @@ pub async fn add(args: AddArgs) -> Result<String, String> {
 /// a Sigstore bundle as build services provide it.
 fn certificate(path: &Path) -> Result<Certificate, String> {
     let read = || -> Result<Certificate, Box<dyn Error>> {
-        let document: Value = serde_json::from_str(&aegis_updates_host::files::read_text(path)?)?;
+        let document: Value =
+            serde_json::from_str(&aegis_updates_host::storage::files::read_text(path)?)?;
         let envelope = document.get("dsseEnvelope").unwrap_or(&document);
         Ok(serde_json::from_value(envelope.clone())?)
     };

@@ -68,7 +68,7 @@ impl Credentials {
             path: path.to_owned(),
             why,
         };
-        let text = crate::files::read_text(path)
+        let text = crate::storage::files::read_text(path)
             .map_err(|error| invalid(format!("cannot be read: {error}")))?;
         let mut lines = text.lines();
         match (lines.next(), lines.next(), lines.next()) {

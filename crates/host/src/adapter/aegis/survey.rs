@@ -18,7 +18,7 @@ use super::count::MODEL_FILES;
 use super::vault;
 use crate::adapter::REPLICATED_MODEL;
 use crate::copies::DataDir;
-use crate::files::Error;
+use crate::storage::files::Error;
 
 const DEFAULT_DATABASE: &str = "databases/default.json";
 /// The models that are stored in a single JSON file.

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::output::{Output, quote};
 use crate::adapter::Error;
-use crate::session::{Owner, ResourceLimits, kill_group, set_new_session, spawn};
+use crate::system::session::{Owner, ResourceLimits, kill_group, set_new_session, spawn};
 
 const OUTPUT_MAX_BYTES: u64 = 1 << 20;
 

@@ -2,7 +2,7 @@
 
 use super::responses::Responses;
 use super::{Endpoint, Http};
-use crate::subprocess::{program_error, program_error_in};
+use crate::process::subprocess::{program_error, program_error_in};
 
 impl Http {
     /// Whether the daemon probes other members. If not, their endpoints need not be reachable.

@@ -30,8 +30,8 @@ use self::sparse::PaxSparse;
 use super::fetch::source::RELEASE_MAX;
 use super::install::copy::ThrottledWriter;
 use super::{ArchiveFault, Error, elf};
-use crate::files;
-use crate::files::io_context;
+use crate::storage::files;
+use crate::storage::files::io_context;
 
 const EXTENSIONS: [&str; 8] = [".gz", ".tgz", ".zst", ".xz", ".txz", ".bz2", ".zip", ".tar"];
 /// The most links to follow from a name to a file.

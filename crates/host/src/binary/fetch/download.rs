@@ -21,8 +21,9 @@ use super::origin::Client;
 use super::source::{ArtifactSource, Limits, Transfer};
 use crate::binary::install::copy::ThrottledWriter;
 use crate::binary::{Error, archive, verify};
-use crate::files::io_context;
-use crate::{background, files};
+use crate::storage::files;
+use crate::storage::files::io_context;
+use crate::system::background;
 
 /// Capacity of the channel from the network to the disk: enough to keep both busy with little
 /// memory.

@@ -103,7 +103,7 @@ impl FetchConfig {
             return Ok(TlsTrust::System);
         };
         let invalid = |why| invalid("ca_file", format!("{}: {why}", path.display()));
-        let pem = crate::files::read_pem(path)
+        let pem = crate::storage::files::read_pem(path)
             .map(String::into_bytes)
             .map_err(|error| invalid(error.to_string()))?;
         Ok(TlsTrust::Custom(
@@ -179,7 +179,7 @@ pub fn headers_for(headers: &[ScopedHeader], url: &Url) -> HeaderMap {
 
 /// Parses the headers file. An error message is worded to follow the file's path.
 fn read_headers(path: &Path) -> Result<Vec<ScopedHeader>, String> {
-    let text = crate::files::read_text(path).map_err(|error| format!(": {error}"))?;
+    let text = crate::storage::files::read_text(path).map_err(|error| format!(": {error}"))?;
     let lines = (1..).zip(text.lines().map(str::trim));
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     lines

@@ -25,7 +25,7 @@ use super::fetch_config::{FetchConfig, Proxies, ScopedHeader, headers_for};
 use super::fetch_error::{FetchError, endpoint_name};
 use super::source::{ArtifactSource, ByteCounter, FROM_ORIGIN, Transfer};
 use crate::binary::Error;
-use crate::files::io_context;
+use crate::storage::files::io_context;
 
 /// Enough for a release page, its object store and a load balancer or two. More indicates a loop.
 const REDIRECTS_MAX: usize = 5;

@@ -24,10 +24,10 @@ use tokio::time::{Instant, sleep, timeout};
 use super::download::{Downloaded, download_from, find_local};
 use super::fetch_error::FetchError;
 use super::source::{ArtifactSource, ByteCounter, FROM_MEMBER, Limits, RELEASE_MAX, Transfer};
+use crate::agent::cluster_link::ClusterLink;
 use crate::binary::{Client, Error, archive};
-use crate::cluster_link::ClusterLink;
-use crate::files;
-use crate::files::run_blocking;
+use crate::storage::files;
+use crate::storage::files::run_blocking;
 
 /// Maximum size of one piece. Encrypting it must not delay a Raft heartbeat.
 const PIECE_MAX: usize = 256 << 10;

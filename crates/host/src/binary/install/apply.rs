@@ -19,8 +19,9 @@ use crate::binary::archive::release_dirs;
 use crate::binary::plain_file::{apply_error, digest_at, open_plain, plain_identity};
 use crate::binary::verify::{DigestCache, FileIdentity};
 use crate::binary::{Error, verify};
-use crate::install::Install;
-use crate::{background, boot_clock, files};
+use crate::installation::install::Install;
+use crate::storage::files;
+use crate::system::{background, boot_clock};
 
 /// A verified binary next to the install path, ready for `apply_binary`.
 ///

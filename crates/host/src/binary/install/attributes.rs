@@ -9,7 +9,7 @@ use std::path::Path;
 use rustix::fs::{Gid, Uid, XattrFlags};
 
 use crate::binary::Error;
-use crate::files::{errno_context, io_context};
+use crate::storage::files::{errno_context, io_context};
 
 /// Attributes that are not copied. The kernel assigns them to each file from its own policy.
 const KERNEL_MANAGED: [&[u8]; 1] = [b"security.selinux"];

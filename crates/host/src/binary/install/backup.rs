@@ -11,9 +11,10 @@ use aegis_updates_fail_point::fail_point;
 
 use super::copy;
 use crate::binary::{DigestCache, Error, verify};
-use crate::files::io_context;
 use crate::process::proc;
-use crate::{background, files};
+use crate::storage::files;
+use crate::storage::files::io_context;
+use crate::system::background;
 
 /// Selects the binary that `backup_current_binary` saves.
 #[derive(Debug, Clone, PartialEq, Eq)]

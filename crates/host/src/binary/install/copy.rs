@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 
-use crate::background;
+use crate::system::background;
 
 const CHUNK_SIZE: usize = 256 << 10;
 /// How many bytes may be written between syncs. A slow disk writes this much in about a second.

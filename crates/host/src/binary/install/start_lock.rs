@@ -11,9 +11,9 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
-use crate::files;
-use crate::files::{Error, io_context};
-use crate::install::Install;
+use crate::installation::install::Install;
+use crate::storage::files;
+use crate::storage::files::{Error, io_context};
 
 const EXECUTE_BITS: u32 = 0o111;
 

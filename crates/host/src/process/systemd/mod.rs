@@ -19,8 +19,8 @@ use super::detect::DetectedManager;
 use super::external::{ServiceBackend, ServiceState, ServiceStatus, run};
 use super::launch_inputs::LaunchInputs;
 use super::{Error, proc};
-use crate::files;
-use crate::install::Install;
+use crate::installation::install::Install;
+use crate::storage::files;
 
 /// The shortest safe `TimeoutStopSec`. The database may need this long to save its data.
 const MIN_STOP_TIMEOUT: Duration = Duration::from_secs(300);

@@ -23,10 +23,10 @@ use aegis_updates_core::plans::data_policy::REPLICATED_WRITES;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
-use crate::files::io_context;
 use crate::process::ProcessIdentity;
 use crate::protection::describe;
-use crate::{files, json_file};
+use crate::storage::files::io_context;
+use crate::storage::{files, json_file};
 
 /// How long the lease lasts without renewal. It is longer than a daemon needs to restart.
 const LEASE: Duration = Duration::from_secs(30);

@@ -12,9 +12,9 @@ use std::time::SystemTime;
 
 use super::control::{Control, Report};
 use super::upstream::Delivery;
-use crate::files;
-use crate::files::io_context;
 use crate::protection::describe;
+use crate::storage::files;
+use crate::storage::files::io_context;
 
 /// The file extension of a statement that is waiting to be sent.
 const STORED: &str = "json";

@@ -20,7 +20,7 @@ use aegis_updates_core::fleet::ca_rotation::{CaRotation, Phase, Step};
 use aegis_updates_core::state_machine::commands::{Command, StartCaRotation};
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::{Reply, State};
-use aegis_updates_host::files::run_blocking;
+use aegis_updates_host::storage::files::run_blocking;
 use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
 use aegis_updates_raft::store;
 use futures_util::future::BoxFuture;

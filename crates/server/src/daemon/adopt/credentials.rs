@@ -7,8 +7,8 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use aegis_updates_host::adapter::aegis::Credentials;
-use aegis_updates_host::files::{self, io_context};
 use aegis_updates_host::process::launch::Launch;
+use aegis_updates_host::storage::files::{self, io_context};
 use toml_edit::DocumentMut;
 
 /// Returns the administrator's login from the database's environment. Aegis uses it only to create

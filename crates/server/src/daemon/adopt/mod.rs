@@ -15,11 +15,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_host::adapter::aegis::Credentials;
-use aegis_updates_host::files;
-use aegis_updates_host::files::io_context;
-use aegis_updates_host::install::Install;
+use aegis_updates_host::installation::install::Install;
 use aegis_updates_host::process::detect::DetectedManager;
 use aegis_updates_host::process::launch::Launch;
+use aegis_updates_host::storage::files;
+use aegis_updates_host::storage::files::io_context;
 use toml::{Table, Value};
 
 use self::discovery::{RunningDatabase, VersionLink, find_databases};

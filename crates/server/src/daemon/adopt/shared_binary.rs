@@ -5,10 +5,10 @@
 
 use std::path::PathBuf;
 
-use aegis_updates_host::files;
 use aegis_updates_host::process::detect::DetectedManager;
 use aegis_updates_host::process::proc;
 use aegis_updates_host::process::systemd::{drop_in_command, shell_quote};
+use aegis_updates_host::storage::files;
 
 use super::discovery::RunningDatabase;
 

@@ -10,10 +10,12 @@ use std::path::{Path, PathBuf};
 use std::{fmt, fs};
 
 use aegis_updates_core::base::digest::Digest;
+use aegis_updates_host::agent::ledger_file;
+use aegis_updates_host::agent::ledger_file::LedgerFile;
 use aegis_updates_host::binary::DigestCache;
-use aegis_updates_host::files::io_context;
-use aegis_updates_host::ledger_file::LedgerFile;
-use aegis_updates_host::{files, json_file, ledger_file, marker};
+use aegis_updates_host::installation::marker;
+use aegis_updates_host::storage::files::io_context;
+use aegis_updates_host::storage::{files, json_file};
 use aegis_updates_raft::store::inspect;
 use serde_json::Value;
 

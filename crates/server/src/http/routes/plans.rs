@@ -17,7 +17,7 @@ use aegis_updates_core::dry_run::Fault;
 use aegis_updates_core::plans::plan;
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::state_machine::rollback_preference;
-use aegis_updates_host::files::run_blocking;
+use aegis_updates_host::storage::files::run_blocking;
 
 use super::plan_request;
 use super::plan_request::ValidatedPlan;

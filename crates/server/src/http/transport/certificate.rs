@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};
 use std::time::SystemTime;
 
-use aegis_updates_host::files::read_pem;
+use aegis_updates_host::storage::files::read_pem;
 use aegis_updates_raft::pki;
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs;

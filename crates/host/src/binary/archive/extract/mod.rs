@@ -17,7 +17,7 @@ use super::{Content, LimitedReader, open, violation};
 use crate::binary::ArchiveFault;
 use crate::binary::fetch::source::RELEASE_MAX;
 use crate::binary::install::copy::{PACED_BATCH_SIZE, ThrottledWriter};
-use crate::files;
+use crate::storage::files;
 
 /// Unpacks `archive` into `directory`, which must be empty.
 pub fn extract(archive: &File, directory: &Path) -> io::Result<()> {

@@ -18,9 +18,9 @@ use super::classify_error;
 use super::extract::extract;
 use crate::binary::install::copy::copy_contents;
 use crate::binary::{ArchiveFault, Error, elf, verify};
-use crate::files;
-use crate::files::io_context;
-use crate::install::Install;
+use crate::installation::install::Install;
+use crate::storage::files;
+use crate::storage::files::io_context;
 
 /// Name of the temporary directory that an archive is unpacked into.
 const TEMP_DIR_NAME: &str = "part";

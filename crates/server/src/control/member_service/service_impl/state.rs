@@ -7,7 +7,7 @@ use std::time::Duration;
 use aegis_updates_api::member::{Consistency, Order, StateRead};
 use aegis_updates_core::journal::record::Record;
 use aegis_updates_core::state_machine::state::Reply;
-use aegis_updates_host::files::run_blocking;
+use aegis_updates_host::storage::files::run_blocking;
 use futures_util::future::BoxFuture;
 
 use crate::control::member_service::MemberService;

@@ -12,8 +12,8 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::lock::ExecutorLock;
-use super::session::{ResourceLimits, kill_group, set_new_session, spawn};
+use crate::process::lock::ExecutorLock;
+use crate::system::session::{ResourceLimits, kill_group, set_new_session, spawn};
 
 /// How many characters of the last output line an error includes.
 const LAST_LINE_MAX_CHARS: usize = 200;

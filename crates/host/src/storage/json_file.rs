@@ -9,7 +9,7 @@ use aegis_updates_core::base::format::{TooNew, Versioned};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::files::{self, Error, io_context};
+use crate::storage::files::{self, Error, io_context};
 
 /// Reads a file, or returns `None` if it does not exist. Blocking.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {

@@ -29,12 +29,12 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, tim
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::effects::HostEffects;
-use super::files;
-use super::readiness::{ReadinessSwitch, State};
-use crate::boot_clock;
-use crate::boot_clock::BootClock;
-use crate::cluster_link::{ClusterLink, ProposalError};
+use crate::agent::cluster_link::{ClusterLink, ProposalError};
+use crate::agent::effects::HostEffects;
+use crate::availability::readiness::{ReadinessSwitch, State};
+use crate::storage::files;
+use crate::system::boot_clock;
+use crate::system::boot_clock::BootClock;
 
 /// How often the state machine gets a tick during an update. Timeouts and probes have their own
 /// timers.

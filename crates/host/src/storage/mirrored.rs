@@ -14,8 +14,8 @@ use aegis_updates_fail_point::fail_point;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::files::{self, Error, io_context};
-use super::json_file;
+use crate::storage::files::{self, Error, io_context};
+use crate::storage::json_file;
 
 /// The text around the checksum, which is the first field of the file. It is the SHA-256 of
 /// everything after that field except the trailing padding.

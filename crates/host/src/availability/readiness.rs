@@ -13,9 +13,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 
-use crate::balancers::{Balancers, KnownBalancers, POLL_TIMEOUT};
-use crate::files::run_blocking;
-use crate::{boot_clock, json_file};
+use crate::availability::balancers::{Balancers, KnownBalancers, POLL_TIMEOUT};
+use crate::storage::files::run_blocking;
+use crate::storage::json_file;
+use crate::system::boot_clock;
 
 /// Limits the time and the bytes that one poll may use.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -9,8 +9,8 @@ use aegis_updates_core::base::format::Versioned;
 use aegis_updates_fail_point::fail_point;
 use serde::{Deserialize, Serialize};
 
-use super::files::{self, io_context};
-use super::json_file;
+use crate::storage::files::{self, io_context};
+use crate::storage::json_file;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Marker {

@@ -14,9 +14,10 @@ use std::time::Duration;
 use aegis_updates_fail_point::fail_point;
 use serde::{Deserialize, Serialize};
 
-use super::files::{self, io_context};
-use super::process::proc;
-use super::{json_file, session};
+use crate::process::proc;
+use crate::storage::files::{self, io_context};
+use crate::storage::json_file;
+use crate::system::session;
 
 /// An acquired lock. It is released when this value is dropped and no child shares it.
 #[derive(Debug)]
@@ -156,7 +157,7 @@ mod tests {
     use tokio::process::{Child, Command};
 
     use super::*;
-    use crate::session::ResourceLimits;
+    use crate::system::session::ResourceLimits;
 
     const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 

@@ -12,7 +12,7 @@ use aegis_updates_core::plans::version;
 use aegis_updates_http_client::TlsTrust;
 use tokio::time::{Instant, sleep};
 
-use super::adapter::{self, HealthSample, aegis};
+use crate::adapter::{self, HealthSample, aegis};
 
 /// An error from waiting for a database to become healthy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use url::Url;
 
-use crate::subprocess;
+use crate::process::subprocess;
 
 /// The configured checks, by name.
 pub type Checks = BTreeMap<String, Check>;
@@ -87,7 +87,7 @@ impl Check {
 
     fn client(&self, time_limit: Duration) -> Result<reqwest::Client, String> {
         let read = |key: &str, path: &PathBuf| {
-            crate::files::read_text(path)
+            crate::storage::files::read_text(path)
                 .map_err(|error| format!("{key}: {}: {error}", path.display()))
         };
         let trust = match &self.ca_file {

@@ -12,7 +12,7 @@ use std::{panic, thread};
 
 use rustix::process::{getpriority_process, setpriority_process};
 
-use crate::files;
+use crate::storage::files;
 
 /// Gives a thread a third of the normal CPU weight, so that it still meets its deadline on a
 /// saturated host.

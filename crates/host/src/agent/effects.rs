@@ -9,9 +9,10 @@ use aegis_updates_core::host_machine::{Effect, EffectOutput, Failure, HealthProb
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
-use super::protection::Protector;
-use super::readiness::ReadinessSwitch;
-use super::{adapter, files, process};
+use crate::availability::readiness::ReadinessSwitch;
+use crate::protection::Protector;
+use crate::storage::files;
+use crate::{adapter, process};
 
 /// All the local I/O that the driver needs.
 pub trait HostEffects: Send + Sync + 'static {

@@ -16,7 +16,7 @@ use aegis_updates_core::state_machine::refusal::Refusal;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use super::adapter::Peer;
+use crate::adapter::Peer;
 use crate::binary::fetch::peer_fetch::Piece;
 
 /// Reads this member's replica of the cluster state, and sends requests to other members.

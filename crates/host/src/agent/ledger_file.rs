@@ -10,8 +10,9 @@ use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::host_machine::Ledger;
 use aegis_updates_fail_point::fail_point;
 
-use super::mirrored::MirroredFile;
-use super::{files, supervisor};
+use crate::storage::files;
+use crate::storage::mirrored::MirroredFile;
+use crate::supervisor;
 
 /// Reads and writes the ledger. Also keeps the allowlist, the binaries that the built-in process
 /// supervisor may start, in step with it.

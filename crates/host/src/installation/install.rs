@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::plans::origins::archive_digest;
 
-use super::files;
+use crate::storage::files;
 
 /// The location of the database's binary.
 #[derive(Debug, Clone, PartialEq, Eq)]

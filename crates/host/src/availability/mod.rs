@@ -1,0 +1,6 @@
+//! Checks whether the database is fit to serve clients, and reports that to load balancers.
+
+pub(crate) mod balancers;
+pub mod checks;
+pub mod health;
+pub mod readiness;

@@ -1,0 +1,5 @@
+//! Reads and writes the daemon's files so that they survive a crash.
+
+pub mod files;
+pub mod json_file;
+pub(crate) mod mirrored;
