@@ -181,8 +181,10 @@ impl Rig {
                 "a truncated ca.key stopped the daemon",
             )?;
         }
-        // The number of a deleted write-ahead log is unknown.
-        let names_file = |text: &str| text.contains(name) || text.contains(patterns[0]);
+        // The number of a deleted write-ahead log is unknown, and opening a store renumbers its
+        // manifest.
+        let names_file =
+            |text: &str| text.contains(name) || text.contains(patterns[0].trim_end_matches('*'));
         let outcome = match (report, startup) {
             (None, Startup::Agrees) => "healed",
             (None, Startup::Outdated) if kind == Kind::Store => {

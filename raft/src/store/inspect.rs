@@ -8,7 +8,8 @@ use rocksdb::{DB, DBRecoveryMode, IteratorMode, Options};
 
 use super::columns::{JOURNAL, LOG, META, STATE, key};
 use super::identity::{Identity, OpenError};
-use super::open::{DATABASE, read_format_file};
+use super::open::{DATABASE, SNAPSHOT_DIR, read_format_file};
+use super::snapshot::{self, SnapshotPointer};
 use crate::encoding::decode;
 
 const COLUMNS: [&str; 4] = [LOG, META, STATE, JOURNAL];
@@ -67,8 +68,13 @@ fn verify_once(dir: &Path) -> Result<Option<Identity>, DamagedFile> {
     };
     let db = dir.join(DATABASE);
     let reason = match read_all(&db, DBRecoveryMode::TolerateCorruptedTailRecords) {
-        Ok(Some(owner)) => return Ok(Some(owner)),
-        Ok(None) => {
+        Ok((Some(owner), installing)) => {
+            if let Some(pointer) = installing {
+                check_installation(dir, &pointer)?;
+            }
+            return Ok(Some(owner));
+        }
+        Ok((None, _)) => {
             let reason = "the store is empty, so this file or the write-ahead log was truncated";
             return Err(damaged(manifest, reason));
         }
@@ -89,7 +95,27 @@ fn verify_once(dir: &Path) -> Result<Option<Identity>, DamagedFile> {
     Err(damaged(path, reason))
 }
 
-fn read_all(path: &Path, mode: DBRecoveryMode) -> Result<Option<Identity>, String> {
+/// The state is incomplete during an installation, so its Raft snapshot cannot be built again.
+fn check_installation(dir: &Path, pointer: &SnapshotPointer) -> Result<(), DamagedFile> {
+    let file = pointer.to_file(&dir.join(SNAPSHOT_DIR));
+    let cause = match snapshot::verify(&file) {
+        Ok(true) => return Ok(()),
+        Ok(false) => "checksum mismatch".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    let logs = dir.join(DATABASE).join("*.log");
+    let reason = format!(
+        "{cause}. Its installation was interrupted, or {} was truncated",
+        logs.display()
+    );
+    Err(damaged(file.path, reason))
+}
+
+/// Returns the store's owner, and the Raft snapshot that is being installed.
+fn read_all(
+    path: &Path,
+    mode: DBRecoveryMode,
+) -> Result<(Option<Identity>, Option<SnapshotPointer>), String> {
     let mut options = Options::default();
     options.set_paranoid_checks(true);
     options.set_wal_recovery_mode(mode);
@@ -103,7 +129,13 @@ fn read_all(path: &Path, mode: DBRecoveryMode) -> Result<Option<Identity>, Strin
     let meta = db.cf_handle(META).ok_or("a column family is missing")?;
     let owner = db.get_cf(meta, key::IDENTITY)?;
     let owner = owner.map(|bytes| decode("identity", &bytes)).transpose();
-    owner.map_err(|error| error.to_string())
+    let installing = db.get_cf(meta, key::INSTALLING)?;
+    let installing = installing
+        .map(|bytes| decode("snapshot", &bytes))
+        .transpose();
+    owner
+        .and_then(|owner| Ok((owner, installing?)))
+        .map_err(|error| error.to_string())
 }
 
 fn write_ahead_logs(db: &Path) -> Vec<PathBuf> {

@@ -35,7 +35,7 @@ const INITIAL_FORMAT: u32 = 1;
 const FORMAT_FILE: &str = "format";
 pub(super) const DATABASE: &str = "db";
 /// The directory of the Raft snapshots, which stored names call "images".
-const SNAPSHOT_DIR: &str = "images";
+pub(super) const SNAPSHOT_DIR: &str = "images";
 
 /// An open store that has not been passed to `Member::start` yet.
 pub struct Store {
