@@ -161,9 +161,13 @@ export container=other SYSTEMD_UNIT_PATH="$DIRECTORY/units:/lib/systemd/system:"
 exec /lib/systemd/systemd --system --unit=tested.target --log-target=null
 "#;
 
+/// `proc::processes` would omit the child, because it is in another PID namespace.
 fn child_of(pid: u32) -> Option<u32> {
-    let mut pids = proc::processes().ok()?.into_iter();
-    pids.find(|child| proc::parent(*child) == Some(pid))
+    let output = Command::new("pgrep")
+        .args(["-P", &pid.to_string()])
+        .output()
+        .ok()?;
+    String::from_utf8(output.stdout).ok()?.trim().parse().ok()
 }
 
 #[tokio::test]

@@ -28,9 +28,6 @@ const SUITES: [&str; 13] = [
     "docs",
 ];
 
-/// The only test that may skip, and only in CI, where its systemd does not finish booting.
-const ALLOWED_CI_SKIP: &str = "managers::systemd_database_is_swapped_and_restarted";
-
 /// The JUnit file that nextest writes for the profile in use.
 pub struct Report {
     path: PathBuf,
@@ -72,8 +69,8 @@ impl Report {
     }
 
     /// Fails if a test skipped itself.
-    pub fn check_skips(&self, is_ci: bool) -> Result<(), Failure> {
-        match &unexpected_skips(&self.read()?, is_ci)[..] {
+    pub fn check_skips(&self) -> Result<(), Failure> {
+        match &unexpected_skips(&self.read()?)[..] {
             [] => Ok(()),
             skips => Err(Failure(format!(
                 "these selected tests did not run:\n{}",
@@ -103,13 +100,11 @@ pub fn ignored_tests(listed: &Value) -> Vec<(&str, &str)> {
     tests
 }
 
-fn unexpected_skips(junit: &str, is_ci: bool) -> Vec<String> {
+fn unexpected_skips(junit: &str) -> Vec<String> {
     let mut skips = Vec::new();
     for case in junit.split("<testcase ").skip(1) {
         let name = attribute(case, "name").unwrap_or_default();
-        if !(is_ci && name == ALLOWED_CI_SKIP) {
-            skips.extend(skip_reasons(case).map(|reason| format!("{name}: {reason}")));
-        }
+        skips.extend(skip_reasons(case).map(|reason| format!("{name}: {reason}")));
     }
     skips
 }
@@ -248,16 +243,9 @@ ok</system-out></testcase>
         );
         assert_eq!(counts["compat"].skipped, 1);
         assert_eq!(
-            unexpected_skips(junit, true),
+            unexpected_skips(junit),
             ["d: needs /dev/fuse", "c: needs root"]
         );
-    }
-
-    #[test]
-    fn systemd_test_may_skip_only_in_ci() {
-        let junit = format!(r#"<testcase name="{ALLOWED_CI_SKIP}">skipped: needs systemd"#);
-        assert!(unexpected_skips(&junit, true).is_empty());
-        assert_eq!(unexpected_skips(&junit, false).len(), 1);
     }
 
     #[test]

@@ -53,7 +53,7 @@ fn run_level(level: Level) -> Result<(), Failure> {
         .arg("--no-fail-fast")
         .envs(programs));
     // Print the counts even if tests failed. The test failure is still the error that is returned.
-    let skip_check = report.check_skips(is_ci);
+    let skip_check = report.check_skips();
     outcome
         .and(summarize(&build_env, level, &report))
         .and(skip_check)
