@@ -207,9 +207,10 @@ impl SchemaValidator<'_> {
             let mut fields = fields.iter();
             return fields.try_for_each(|(_, field)| self.validate(value_schema, field, location));
         };
-        // A data policy is also stored, where older members must not see these fields.
+        // These types are also stored or sent to older members, which must not see the fields.
         let is_missing = |name: &&String| {
-            !fields.contains_key(*name) && !["restore_copy", "review"].contains(&name.as_str())
+            !fields.contains_key(*name)
+                && !["restore_copy", "review", "snapshot_approvals"].contains(&name.as_str())
         };
         if let Some(missing) = properties.keys().find(is_missing) {
             return Err(format!("{location}: {missing} is missing"));
