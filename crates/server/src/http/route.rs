@@ -244,6 +244,10 @@ impl<T: DeserializeOwned + ToSchema + Send + 'static> RequestBody for T {
         let bytes = read_body(body, body_max(call)).await?;
         call.set_idempotency_key(&bytes)?;
         let bytes: &[u8] = if bytes.is_empty() { b"{}" } else { &bytes };
+        // Serde would fill a struct from an array. Some clients encode an empty object as `[]`.
+        if bytes.trim_ascii().starts_with(b"[") && bytes.trim_ascii() != b"[]" {
+            return Err(Kind::MalformedBody.problem("the request body must be a JSON object"));
+        }
         serde_json::from_slice(bytes).map_err(|error| malformed_body(&error))
     }
 }
