@@ -26,6 +26,7 @@ pub mod nodes;
 pub mod plan;
 pub mod plans;
 pub mod policies;
+pub mod preview;
 pub mod problem;
 pub mod random;
 pub mod records;

@@ -2,9 +2,13 @@
 
 use std::fmt;
 
+use aegis_updates_core::state_machine::refusal::Refusal;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use utoipa::ToSchema;
+
+/// Fields of `details` that are also sent under a deprecated name, as `(name, deprecated name)`.
+pub const DETAIL_ALIASES: [(&str, &str); 1] = [("blocked", "red")];
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Problem {
@@ -19,6 +23,31 @@ pub struct Problem {
     pub details: Value,
     /// A suggestion for resolving the error.
     pub remedy: String,
+}
+
+impl From<Refusal> for Problem {
+    fn from(refusal: Refusal) -> Self {
+        let mut details = json!({});
+        // `Refusal` is externally tagged: an object whose only key is the code and whose value
+        // holds the fields.
+        if let Ok(Value::Object(tagged)) = serde_json::to_value(&refusal)
+            && let Some((_, fields)) = tagged.into_iter().next()
+        {
+            details = fields;
+        }
+        for (name, alias) in DETAIL_ALIASES {
+            if let Some(value) = details.get(name).cloned() {
+                details[alias] = value;
+            }
+        }
+        Self {
+            success: false,
+            error: refusal.to_string(),
+            code: refusal.code().to_owned(),
+            details,
+            remedy: refusal.remedy(),
+        }
+    }
 }
 
 impl fmt::Display for Problem {

@@ -16,7 +16,6 @@ pub mod snapshots;
 pub mod watcher;
 
 pub mod agent_link;
-pub mod cache;
 pub mod certificate_expiry;
 pub mod clock;
 pub mod evidence;

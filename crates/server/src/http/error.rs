@@ -1,7 +1,7 @@
 //! `Problem`, the error type of all handlers, and its conversions from rejected commands and from
 //! an unavailable cluster.
 
-use aegis_updates_api::problem;
+use aegis_updates_api::problem::{self, DETAIL_ALIASES};
 use aegis_updates_core::state_machine::refusal::Refusal;
 use axum::body::Body;
 use axum::http::{HeaderValue, Response, StatusCode, header};
@@ -11,8 +11,6 @@ use super::error_kind::Kind;
 use super::{call, rejection_status};
 use crate::control::service::{JournalError, Unavailable, WriteError};
 
-/// Fields of `details` that are also sent under a deprecated name, as `(name, deprecated name)`.
-const DETAIL_ALIASES: [(&str, &str); 1] = [("blocked", "red")];
 const OUTCOME_UNKNOWN: &str = "outcome_unknown";
 
 /// An error response: its HTTP status, JSON body and optional `Retry-After` delay.
@@ -131,20 +129,11 @@ impl From<Unavailable> for Problem {
 impl From<Refusal> for Problem {
     fn from(refusal: Refusal) -> Self {
         let status = rejection_status::status(refusal.kind());
-        let remedy = refusal.remedy();
-        let mut problem = Self::new(status, refusal.code(), refusal.to_string(), remedy);
-        // `Refusal` is externally tagged: an object whose only key is the code and whose value
-        // holds the fields.
-        if let Ok(Value::Object(tagged)) = serde_json::to_value(&refusal)
-            && let Some((_, fields)) = tagged.into_iter().next()
-        {
-            problem.body.details = fields;
-        }
-        for (name, alias) in DETAIL_ALIASES {
-            if let Some(value) = problem.body.details.get(name).cloned() {
-                problem.body.details[alias] = value;
-            }
-        }
+        let problem = Self {
+            status,
+            body: Box::new(refusal.into()),
+            retry_after_s: None,
+        };
         match status {
             StatusCode::SERVICE_UNAVAILABLE
             | StatusCode::TOO_MANY_REQUESTS

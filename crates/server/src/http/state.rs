@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::cache::local::Cache;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -15,7 +16,6 @@ use super::middleware::freshness::Confirmation;
 use super::middleware::limiter::Limiter;
 use super::response_cache::ResponseCache;
 use super::routes::session::Sessions;
-use crate::control::cache::Cache;
 use crate::control::service::Service;
 
 /// The maximum size of a JSON request body. Real requests are far smaller, and uploads are streamed

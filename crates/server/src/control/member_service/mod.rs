@@ -11,7 +11,7 @@ mod host_checks;
 mod host_reports;
 mod join;
 mod membership;
-pub mod preview;
+mod preview;
 mod service_impl;
 mod submit;
 
