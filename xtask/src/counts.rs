@@ -163,6 +163,7 @@ fn suite_name(binary: &str) -> &str {
         "aegis-updates" if !target.is_empty() && !target.contains('/') => target,
         "aegis-updates-library-tests" => "library",
         "aegis-updates-raft" => "raft",
+        "aegis-updates-simulation" => "simulation",
         "aegis-updates-testbed" => "testbed",
         "xtask" => "xtask",
         _ => "unit",
@@ -214,6 +215,10 @@ mod tests {
         assert_eq!(
             suite_name("aegis-updates-library-tests::library"),
             "library"
+        );
+        assert_eq!(
+            suite_name("aegis-updates-simulation::simulation"),
+            "simulation"
         );
         assert_eq!(suite_name("xtask::bin/xtask"), "xtask");
     }

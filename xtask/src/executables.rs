@@ -18,13 +18,14 @@ pub enum Build {
 
 /// Packages that keep debug assertions and overflow checks in an optimized build. The rest use the
 /// plain release profile, so existing artifacts are reused.
-const CHECKED_PACKAGES: [&str; 8] = [
+const CHECKED_PACKAGES: [&str; 9] = [
     "aegis-updates",
     "aegis-updates-api",
     "aegis-updates-core",
     "aegis-updates-host",
     "aegis-updates-raft",
     "aegis-updates-server",
+    "aegis-updates-simulation",
     "aegis-updates-testbed",
     "openraft",
 ];
@@ -88,14 +89,16 @@ pub fn build_without_raft_assertions(build_env: &BuildEnv, name: &str) -> Result
     build_and_locate(&mut build, name)
 }
 
-/// Builds only the test binary `name`. Use it in an empty target directory, for a test that spawns
-/// no other binary. The core and the test harness are optimized, because they run many seeds.
+/// Builds only the test binary `name`, which must need neither the `testing` feature nor another
+/// binary. The core and the test harness are optimized, because they run many seeds.
+///
+/// Selecting the workspace gives third-party crates the same features as in `build_test`, so they
+/// are compiled once for both.
 pub fn build_test_only(build_env: &BuildEnv, name: &str) -> Result<PathBuf, Failure> {
     let mut build = build_env.cargo();
     build
         .args(["test", "--workspace", "--no-run", "--test", name])
-        .args(["--message-format", "json-render-diagnostics"])
-        .args(FEATURES);
+        .args(["--message-format", "json-render-diagnostics"]);
     for package in ["aegis-updates-core", "aegis-updates-testbed"] {
         build.arg(format!(
             "--config=profile.dev.package.{package}.opt-level=1"

@@ -4,8 +4,9 @@
 //! The unit tests or a short simulation run must catch each mutant. `.cargo/mutants.toml` lists the
 //! exclusions with reasons. CI does not run this, because every mutant needs a compilation.
 
-use crate::setup::{self, FEATURES};
+use crate::cargo_metadata::Metadata;
 use crate::shell::{Failure, cargo, error_at, run, succeeds};
+use crate::simulate;
 
 /// The modules that contain the rules. The other pure modules mostly define types and messages,
 /// which the API and CLI tests cover.
@@ -27,17 +28,16 @@ pub fn execute(files: &[String]) -> Result<(), Failure> {
             "cargo-mutants is missing: cargo install cargo-mutants --locked".to_owned(),
         ));
     }
-    let build_env = setup::build_env()?;
-    let directory = build_env.target_directory().join("mutants");
-    let mut command = build_env.cargo();
-    command.args([
-        "mutants",
-        "--package",
-        "aegis-updates-core",
-        "--test-package",
-        "aegis-updates-core,aegis-updates",
-    ]);
-    command.args(FEATURES).arg("--output").arg(&directory);
+    let metadata = Metadata::load()?;
+    let directory = metadata.directory("target_directory")?.join("mutants");
+    let mut command = cargo();
+    command
+        .current_dir(metadata.directory("workspace_root")?)
+        .args(["mutants", "--package", "aegis-updates-core"])
+        .arg("--test-package")
+        .arg(format!("aegis-updates-core,{}", simulate::PACKAGE))
+        .arg("--output")
+        .arg(&directory);
     let default = DEFAULT_FILES.map(str::to_owned);
     for file in if files.is_empty() { &default } else { files } {
         command.args(["--file", file]);

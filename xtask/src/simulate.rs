@@ -3,8 +3,10 @@
 //! records and the releases may harm them. With `--quorum`, they have a quorum of their own.
 //! A failing seed prints the command that reproduces it.
 
-use crate::setup::{self, FEATURES};
-use crate::shell::{Failure, run};
+use crate::shell::{Failure, cargo, run};
+
+/// The simulation's package. It does not depend on RocksDB, so it needs no setup.
+pub const PACKAGE: &str = "aegis-updates-simulation";
 
 /// Each flag, with the environment variable that passes it to the test binary.
 const FLAGS: [(&str, &str); 4] = [
@@ -24,11 +26,8 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         _ => return Err(Failure("use only one of --data and --quorum".to_owned())),
     };
     let vars = parse_flags(&others)?;
-    let build_env = setup::build_env()?;
-    run(build_env
-        .cargo()
-        .args(["test", "--package", "aegis-updates", "--test", "simulation"])
-        .args(FEATURES)
+    run(cargo()
+        .args(["test", "--package", PACKAGE])
         .args(["--", "--exact", test, "--nocapture"])
         .envs(vars))
 }
@@ -50,6 +49,17 @@ fn parse_flags(arguments: &[String]) -> Result<Vec<(&'static str, String)>, Fail
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shell::capture_stdout;
+
+    #[test]
+    fn simulation_does_not_depend_on_rocksdb() {
+        let tree = |package: &str| {
+            capture_stdout(cargo().args(["tree", "--frozen", "--package", package])).unwrap()
+        };
+        assert!(tree("aegis-updates-raft").contains("librocksdb-sys"));
+        let simulation = tree(PACKAGE);
+        assert!(!simulation.contains("librocksdb-sys"), "{simulation}");
+    }
 
     #[test]
     fn flags_become_variables() {

@@ -13,6 +13,8 @@ use aegis_updates_api::journal::Record;
 use aegis_updates_api::member::{HostView, StateRead};
 use aegis_updates_api::plan::Plan;
 use aegis_updates_api::plans::Preview;
+use aegis_updates_api::preview::predict;
+use aegis_updates_api::problem::Problem;
 use aegis_updates_api::summary::{Summary, SummaryInputs, Verdict};
 use aegis_updates_cli::commands::roll::previewed;
 use aegis_updates_cli::commands::rollback::way_back;
@@ -29,18 +31,13 @@ use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::plans::spec::Spec;
 use aegis_updates_core::plans::strategy::{OnNodeFailure, OnUnreachable, Strategy};
 use aegis_updates_core::state_machine::state::Membership;
-use aegis_updates_server::control::member_service::preview::predict;
-use aegis_updates_server::http::error::Problem;
 use aegis_updates_testbed::simulation::config::{WorldConfig, add_release, fixed_config};
 use aegis_updates_testbed::simulation::world::World;
 use aegis_updates_testbed::simulation::world::host::Behaviour;
 
 use super::{PLAN_TIMEOUT_MS, assert_plan_ends, first_plan_status, form_cluster, run_until_step};
 
-const GOLDEN: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/tests/simulation/scenarios/screens.txt"
-);
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/screens.txt");
 /// The terminal width that the output must fit.
 const WIDTH: usize = 100;
 
@@ -112,8 +109,7 @@ fn render_roll_prompt(world: &World) -> Vec<String> {
         data: Default::default(),
     };
     let mut preview = predict(state, &view, &spec);
-    let refused = preview.refused.take();
-    let refused = refused.map(|refusal| *Problem::from(refusal).body);
+    let refused = preview.refused.take().map(Problem::from);
     let preview = Preview::new(preview, Some(&release), refused);
     let output = match previewed(&preview, &version) {
         Ok(description) => format!("{description}\nGo on? [y/N]"),

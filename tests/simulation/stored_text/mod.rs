@@ -96,7 +96,7 @@ impl Checkpoint {
 }
 
 fn fixture_path() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/simulation/stored_text/version-1.json.gz")
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("stored_text/version-1.json.gz")
 }
 
 #[test]

@@ -17,78 +17,101 @@
 //! audit log) reach the report as plain data. The driver uses only what an operator has: processes,
 //! the CLI and the public API.
 
-#![cfg(feature = "testing")]
+#![cfg(feature = "simulation")]
 #![allow(
     clippy::new_without_default,
     clippy::len_without_is_empty,
     reason = "test harnesses, not a public API"
 )]
 
-pub mod clock;
-pub mod http_client;
-// These harnesses bind real sockets, which a member cannot use under `replay`.
-#[cfg(not(feature = "replay"))]
-pub mod in_process;
-pub mod simulation;
-pub mod stage;
-pub mod support;
-
-pub mod backend;
-pub mod balancer;
-pub mod load_balancer;
-
-pub mod load;
-pub mod read_back;
-
-pub mod observations;
-pub mod process;
-
-pub mod observer;
-
-pub mod node_updates;
-
-pub mod scenario_result;
-pub mod verdict;
-
-pub mod report;
-
-pub mod error;
-pub mod wait;
-
-pub mod etcd;
-pub mod ports;
-pub mod releases;
-pub mod timings;
-
-pub mod api;
-pub mod journal;
-pub mod plan_requests;
-
-pub mod trace;
-
-pub mod install_watcher;
+// These modules also build without RocksDB, so they must not use the ones below.
 pub mod rules;
-pub mod sampler;
-pub mod trace_builder;
-pub mod trace_file;
+pub mod simulation;
+pub mod trace;
 pub mod trace_queries;
 
-pub mod check_trace;
-
-pub mod cluster;
-
-pub mod final_state;
-pub mod secrets;
-
-pub mod haproxy;
-
-pub mod console;
-
-pub mod scenario_run;
-pub mod scenarios;
-
+#[cfg(feature = "testing")]
+pub mod api;
+#[cfg(feature = "testing")]
 pub mod arguments;
+#[cfg(feature = "testing")]
+pub mod backend;
+#[cfg(feature = "testing")]
+pub mod balancer;
+#[cfg(feature = "testing")]
+pub mod check_trace;
+#[cfg(feature = "testing")]
+pub mod clock;
+#[cfg(feature = "testing")]
+pub mod cluster;
+#[cfg(feature = "testing")]
+pub mod console;
+#[cfg(feature = "testing")]
 pub mod driver;
+#[cfg(feature = "testing")]
+pub mod error;
+#[cfg(feature = "testing")]
+pub mod etcd;
+#[cfg(feature = "testing")]
+pub mod final_state;
+#[cfg(feature = "testing")]
+pub mod haproxy;
+#[cfg(feature = "testing")]
+pub mod http_client;
+// These harnesses bind real sockets, which a member cannot use under `replay`.
+#[cfg(all(feature = "testing", not(feature = "replay")))]
+pub mod in_process;
+#[cfg(feature = "testing")]
+pub mod install_watcher;
+#[cfg(feature = "testing")]
+pub mod journal;
+#[cfg(feature = "testing")]
+pub mod load;
+#[cfg(feature = "testing")]
+pub mod load_balancer;
+#[cfg(feature = "testing")]
+pub mod node_updates;
+#[cfg(feature = "testing")]
+pub mod observations;
+#[cfg(feature = "testing")]
+pub mod observer;
+#[cfg(feature = "testing")]
+pub mod plan_requests;
+#[cfg(feature = "testing")]
+pub mod ports;
+#[cfg(feature = "testing")]
+pub mod process;
+#[cfg(feature = "testing")]
+pub mod read_back;
+#[cfg(feature = "testing")]
+pub mod releases;
+#[cfg(feature = "testing")]
+pub mod report;
+#[cfg(feature = "testing")]
+pub mod sampler;
+#[cfg(feature = "testing")]
+pub mod scenario_result;
+#[cfg(feature = "testing")]
+pub mod scenario_run;
+#[cfg(feature = "testing")]
+pub mod scenarios;
+#[cfg(feature = "testing")]
+pub mod secrets;
+#[cfg(feature = "testing")]
+pub mod stage;
+#[cfg(feature = "testing")]
+pub mod support;
+#[cfg(feature = "testing")]
+pub mod timings;
+#[cfg(feature = "testing")]
+pub mod trace_builder;
+#[cfg(feature = "testing")]
+pub mod trace_file;
+#[cfg(feature = "testing")]
+pub mod verdict;
+#[cfg(feature = "testing")]
+pub mod wait;
 
 #[cfg(test)]
+#[cfg(feature = "testing")]
 mod verdict_tests;
