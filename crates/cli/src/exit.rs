@@ -7,7 +7,7 @@
 use std::fmt;
 use std::process::ExitCode;
 
-use aegis_updates_api::client::{Error, ErrorResponse};
+use aegis_updates_api::client::{Error, ErrorResponse, UnreachableCause};
 use aegis_updates_api::plan::{NodeStatus, Plan, PlanStatus};
 use serde_json::json;
 
@@ -71,8 +71,6 @@ pub enum Failure {
     NotConfirmed(String),
 }
 
-/// How rustls reports a certificate that fails verification.
-const INVALID_CERTIFICATE: &str = "invalid peer certificate";
 /// The remedy for a request whose outcome is unknown.
 const OUTCOME_UNKNOWN_REMEDY: &str = "the request may still take effect. Check `aegis-updates status` and `aegis-updates journal list` before retrying";
 
@@ -161,7 +159,10 @@ impl Failure {
         let message = message.strip_prefix("error: ").unwrap_or(message);
         report::record_error(match self {
             Self::Client(Error::Refused(response)) => json!(response.body),
-            Self::Client(Error::Unreachable { why, .. }) if why.contains(INVALID_CERTIFICATE) => {
+            Self::Client(Error::Unreachable {
+                cause: UnreachableCause::InvalidCertificate,
+                ..
+            }) => {
                 json!({ "error": message, "remedy": remedy, "code": "certificate" })
             }
             _ => json!({ "error": message, "remedy": remedy }),
@@ -195,6 +196,23 @@ fn exit_for_response(response: &ErrorResponse) -> Exit {
     }
 }
 
+fn remedy_for_unreachable(cause: UnreachableCause) -> &'static str {
+    match cause {
+        UnreachableCause::SocketAccessDenied => {
+            "you do not have access to the control socket. Use sudo, or add `--endpoint http://127.0.0.1:7460 --token-file FILE`"
+        }
+        UnreachableCause::InvalidCertificate => {
+            "the daemon's certificate is not trusted, or does not match the endpoint's name. Add `--ca-file FILE`. The cluster's own CA is /var/lib/aegis-updates/tls/ca.pem on any member"
+        }
+        UnreachableCause::NotHttp => {
+            "the daemon probably uses TLS; start the endpoint with https://"
+        }
+        _ => {
+            "check that the daemon is running. To contact another member, add `--endpoint URL`. If node.control_socket is not the default, add `--endpoint unix:PATH`"
+        }
+    }
+}
+
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         Self::Client(error)
@@ -214,18 +232,7 @@ impl fmt::Display for Failure {
                         "run `aegis-updates status` to see which daemons are unreachable, start them, and retry"
                     }
                     Error::Refused(response) => response.body.remedy.as_str(),
-                    Error::Unreachable { why, .. } if why.contains("Permission denied") => {
-                        "you do not have access to the control socket. Use sudo, or add `--endpoint http://127.0.0.1:7460 --token-file FILE`"
-                    }
-                    Error::Unreachable { why, .. } if why.contains(INVALID_CERTIFICATE) => {
-                        "the daemon's certificate is not trusted, or does not match the endpoint's name. Add `--ca-file FILE`. The cluster's own CA is /var/lib/aegis-updates/tls/ca.pem on any member"
-                    }
-                    Error::Unreachable { why, .. } if why.contains("invalid HTTP version") => {
-                        "the daemon probably uses TLS; start the endpoint with https://"
-                    }
-                    Error::Unreachable { .. } => {
-                        "check that the daemon is running. To contact another member, add `--endpoint URL`. If node.control_socket is not the default, add `--endpoint unix:PATH`"
-                    }
+                    Error::Unreachable { cause, .. } => remedy_for_unreachable(*cause),
                     Error::OutcomeUnknown { .. } => OUTCOME_UNKNOWN_REMEDY,
                     Error::Setting { .. } | Error::NotUnderstood { .. } => "",
                 };
@@ -261,5 +268,19 @@ mod tests {
         assert_eq!(exit_for(PlanStatus::InProgress, update), Exit::StillRunning);
         let stuck = Exit::from_status(PlanStatus::Failed, true, update);
         assert_eq!(stuck, Exit::NeedsOperator);
+    }
+
+    #[test]
+    fn remedy_depends_on_cause_and_not_on_message() {
+        for (cause, remedy) in [
+            (UnreachableCause::SocketAccessDenied, "Use sudo"),
+            (UnreachableCause::InvalidCertificate, "--ca-file"),
+            (UnreachableCause::NotHttp, "https://"),
+            (UnreachableCause::Other, "check that the daemon is running"),
+        ] {
+            let (tried, why) = (Vec::new(), "Permission denied".to_owned());
+            let text = Failure::Client(Error::Unreachable { tried, cause, why }).to_string();
+            assert!(text.contains(remedy), "{text}");
+        }
     }
 }

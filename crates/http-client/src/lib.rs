@@ -1,6 +1,7 @@
 //! Builds the daemon's outgoing HTTP clients, with a common crypto provider, no implicit proxy and
 //! a choice of trusted certificates. Callers set their own timeouts and redirect policy.
 
+use std::io;
 use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
@@ -204,9 +205,29 @@ pub fn builder(trust: TlsTrust) -> reqwest::ClientBuilder {
 /// Returns the message of the innermost cause. reqwest's own message says only "error sending
 /// request".
 pub fn root_cause(error: &reqwest::Error) -> String {
-    let mut cause: &dyn std::error::Error = error;
-    while let Some(inner) = cause.source() {
-        cause = inner;
+    causes(error).last().unwrap_or(error).to_string()
+}
+
+/// Returns `error` and its sources, ending with the root cause.
+pub fn causes(error: &reqwest::Error) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
+    let first: &(dyn std::error::Error + 'static) = error;
+    std::iter::successors(Some(first), |&cause| cause.source())
+}
+
+/// Returns whether the request failed because the server's certificate did not pass verification.
+pub fn is_invalid_certificate(error: &reqwest::Error) -> bool {
+    let tls_error = causes(error).find_map(find_tls_error);
+    matches!(tls_error, Some(Error::InvalidCertificate(_)))
+}
+
+/// Finds a TLS error inside nested `io::Error`s. Walking `source()` would miss it, because
+/// `io::Error::source` skips the error that it wraps.
+pub fn find_tls_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Error> {
+    let inner = error
+        .downcast_ref::<io::Error>()
+        .and_then(io::Error::get_ref);
+    match inner {
+        Some(inner) => find_tls_error(inner),
+        None => error.downcast_ref(),
     }
-    cause.to_string()
 }

@@ -10,6 +10,7 @@ mod error_response;
 mod query;
 mod request;
 mod routes;
+mod transport;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -30,6 +31,8 @@ use self::error_response::read_error_response;
 pub use self::query::{JournalQuery, LogQuery, PlanQuery, UploadQuery};
 use self::request::Request;
 pub use self::routes::{ROUTES, Route};
+pub use self::transport::UnreachableCause;
+use self::transport::{error_chain, why};
 use crate::journal::JournalCursor;
 use crate::member::Consistency;
 use crate::{EmptyBody, PREFIX, random};
@@ -90,6 +93,7 @@ struct Member {
     /// The socket path or URL, for error messages.
     name: String,
     base_url: String,
+    is_control_socket: bool,
     http: reqwest::Client,
 }
 
@@ -97,7 +101,11 @@ struct Member {
 pub enum Error {
     /// No member could be reached, and nothing was changed.
     #[error("failed to reach any member (tried {}): {why}", tried.join(", "))]
-    Unreachable { tried: Vec<String>, why: String },
+    Unreachable {
+        tried: Vec<String>,
+        cause: UnreachableCause,
+        why: String,
+    },
     /// A write was sent but no response arrived, so it may or may not have taken effect.
     #[error("the request was sent, but no response was received: {why}")]
     OutcomeUnknown { why: String },
@@ -291,7 +299,7 @@ impl Client {
         let read_error = |error: std::io::Error| Error::Setting {
             what: format!("failed to read {}: {error}", file.display()),
         };
-        let mut last_error = "no endpoint is configured".to_owned();
+        let mut last_error = no_endpoint_error();
         for _ in &self.members {
             let Some(member) = self.member() else { break };
             let source = tokio::fs::File::open(file).await.map_err(read_error)?;
@@ -308,7 +316,7 @@ impl Client {
                     });
                 }
                 Ok(response) => return Err(Error::Refused(read_error_response(response).await)),
-                Err(error) => last_error = why(&error),
+                Err(error) => last_error = self.unreachable_error(member, &error),
             }
             // The server rejects an unauthorized or rate-limited upload immediately, and the client
             // can miss that response while it is still sending. Repeat the request without a body
@@ -320,7 +328,7 @@ impl Client {
             }
             self.next_member();
         }
-        Err(self.unreachable_error(last_error))
+        Err(last_error)
     }
 
     /// Sends a GET request and returns the response with its body unread.
@@ -334,7 +342,7 @@ impl Client {
         path: &str,
         after: Option<JournalCursor>,
     ) -> Result<Response, Error> {
-        let mut last_error = String::new();
+        let mut last_error = no_endpoint_error();
         for _ in &self.members {
             let Some(member) = self.member() else { break };
             let mut request = self.request(member, Method::GET, path);
@@ -344,11 +352,11 @@ impl Client {
             match request.send().await {
                 Ok(response) if response.status().is_success() => return Ok(response),
                 Ok(response) => return Err(Error::Refused(read_error_response(response).await)),
-                Err(error) => last_error = why(&error),
+                Err(error) => last_error = self.unreachable_error(member, &error),
             }
             self.next_member();
         }
-        Err(self.unreachable_error(last_error))
+        Err(last_error)
     }
 
     /// Makes the next call start at the next member.
@@ -378,7 +386,7 @@ impl Client {
         let mut unknown_outcome = None;
         loop {
             let Some(member) = self.member() else {
-                return Err(self.unreachable_error("no endpoint is configured".to_owned()));
+                return Err(no_endpoint_error());
             };
             let sent_at = Instant::now();
             // A frozen member accepts connections but never responds. Split the remaining time so
@@ -419,13 +427,13 @@ impl Client {
                     (error, retry_delay, sent_at.elapsed())
                 }
                 Err(error) => {
-                    let why = why(&error);
                     has_connected |= !error.is_connect();
                     // A write that failed after connecting may have been applied.
                     if request.key.is_some() && !error.is_connect() {
-                        unknown_outcome = Some(Error::OutcomeUnknown { why: why.clone() });
+                        unknown_outcome = Some(Error::OutcomeUnknown { why: why(&error) });
                     }
-                    (self.unreachable_error(why), RETRY_DELAY, Duration::ZERO)
+                    let error = self.unreachable_error(member, &error);
+                    (error, RETRY_DELAY, Duration::ZERO)
                 }
             };
             // Choose the member for the next attempt.
@@ -487,12 +495,21 @@ impl Client {
         self.settings.request_key.clone().unwrap_or_else(random)
     }
 
-    fn unreachable_error(&self, why: String) -> Error {
+    fn unreachable_error(&self, last: &Member, error: &reqwest::Error) -> Error {
         let tried = self.members.iter().map(|member| member.name.clone());
         Error::Unreachable {
             tried: tried.collect(),
-            why,
+            cause: UnreachableCause::classify(error, last.is_control_socket),
+            why: why(error),
         }
+    }
+}
+
+fn no_endpoint_error() -> Error {
+    Error::Unreachable {
+        tried: Vec::new(),
+        cause: UnreachableCause::Other,
+        why: "no endpoint is configured".to_owned(),
     }
 }
 
@@ -527,6 +544,7 @@ fn member(endpoint: &Endpoint, authority: Option<&[u8]>) -> Result<Member, Error
     Ok(Member {
         name,
         base_url: base,
+        is_control_socket: matches!(endpoint, Endpoint::ControlSocket(_)),
         http,
     })
 }
@@ -538,25 +556,4 @@ fn retry_after(response: &Response) -> Duration {
     seconds
         .map_or(RETRY_DELAY, Duration::from_secs)
         .min(RETRY_DELAY_MAX)
-}
-
-/// Describes a transport error. For a connection failure, returns only the root cause, because the
-/// caller adds the address.
-fn why(error: &reqwest::Error) -> String {
-    let mut current: &dyn std::error::Error = error;
-    while let Some(cause) = current.source().filter(|_| error.is_connect()) {
-        current = cause;
-    }
-    error_chain(current)
-}
-
-/// Formats an error with all of its causes. reqwest's own message is just "error sending request".
-fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut next_cause = error.source();
-    while let Some(cause) = next_cause {
-        text = format!("{text}: {cause}");
-        next_cause = cause.source();
-    }
-    text
 }

@@ -1,10 +1,10 @@
 //! Classifies failed HTTP requests to an origin (a release server), so that each error message
 //! names the cause and a remedy.
 
-use std::error::Error;
 use std::io;
 use std::time::Duration;
 
+use aegis_updates_http_client::{causes, find_tls_error};
 use url::Url;
 
 /// Why a request to an origin or a transfer from another source failed.
@@ -47,13 +47,7 @@ impl FetchError {
     /// Classifies a failed request for `url`. `proxy` is the proxy that it was sent through.
     pub fn classify(error: &reqwest::Error, url: &Url, proxy: Option<String>) -> Self {
         let host = url.host_str().unwrap_or_default().to_owned();
-        // Collect the error's source chain. The last entry is the root cause.
-        let mut causes = Vec::new();
-        let mut next: Option<&(dyn Error + 'static)> = Some(error);
-        while let Some(cause) = next {
-            causes.push(cause);
-            next = cause.source();
-        }
+        let causes: Vec<_> = causes(error).collect();
         let messages: Vec<_> = causes.iter().map(ToString::to_string).collect();
         let why = messages.last().cloned().unwrap_or_default();
         if let Some(tls_error) = causes.iter().find_map(|cause| find_tls_error(*cause)) {
@@ -134,17 +128,5 @@ pub fn status_hint(status: u16, proxy: Option<&str>) -> String {
         (407, Some(proxy)) => format!("; {}", FetchError::ProxyAuthRequired { proxy: proxy.to_owned() }),
         (502..=504, Some(proxy)) => format!("; the proxy {proxy} may be unable to reach the server"),
         _ => String::new(),
-    }
-}
-
-/// Finds a TLS error inside nested `io::Error`s. Walking `source()` would miss it, because
-/// `io::Error::source` skips the error that it wraps.
-fn find_tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
-    let inner = error
-        .downcast_ref::<io::Error>()
-        .and_then(io::Error::get_ref);
-    match inner {
-        Some(inner) => find_tls_error(inner),
-        None => error.downcast_ref(),
     }
 }
