@@ -56,7 +56,7 @@ impl LocalRepository {
         for (role, files, threshold) in role_keys {
             assign_keys(&mut root, role, files, threshold).await?;
         }
-        let signed = sign_root(root.clone(), &root, root_keys).await?;
+        let signed = sign_root(root.clone(), &root, root_keys, "--root-key").await?;
         self.write_root(signed).await?;
         let root = self.root_path()?;
         let editor = RepositoryEditor::new(&root)
@@ -112,11 +112,11 @@ impl LocalRepository {
             .collect();
         root.keys.retain(|id, _| used.contains(id));
         // A client accepts a root that both the previous root's keys and its own have signed.
-        let mut signed = sign_root(root.clone(), &repository.root().signed, root_keys).await?;
+        let previous = &repository.root().signed;
+        let mut signed = sign_root(root.clone(), previous, root_keys, "--root-key").await?;
         if !new_root_keys.is_empty() {
-            let by_new_keys = sign_root(root.clone(), &root, new_root_keys).await;
             let by_new_keys =
-                by_new_keys.map_err(|why| why.replace("--root-key", "--new-root-key"))?;
+                sign_root(root.clone(), &root, new_root_keys, "--new-root-key").await?;
             let by_both = by_new_keys.add_old_signatures(signed.signed().signatures.clone());
             signed = by_both.map_err(|error| format_chain(&error))?;
         }
@@ -133,11 +133,13 @@ fn root_threshold(root: &Root) -> NonZeroU64 {
         .map_or(NonZeroU64::MIN, |role| role.threshold)
 }
 
-/// Signs `root`. Fails unless `keys` meet the threshold of the root role in `authority`.
+/// Signs `root`. Fails unless `keys` meet the threshold of the root role in `authority`. `flag` is
+/// the option that supplied the keys.
 async fn sign_root(
     root: Root,
     authority: &Root,
     keys: &[PathBuf],
+    flag: &str,
 ) -> CommandResult<SignedRole<Root>> {
     let mut authorized_key_ids = BTreeSet::new();
     for file in keys {
@@ -150,7 +152,7 @@ async fn sign_root(
     let (needed, given) = (root_threshold(authority).get(), authorized_key_ids.len());
     if (given as u64) < needed {
         return Err(format!(
-            "not enough root keys: {needed} required, {given} of those given are current; pass the repository's root keys with `--root-key`"
+            "not enough root keys: {needed} required, {given} of those given are current; pass the repository's root keys with `{flag}`"
         ));
     }
     let (holder, signers) = (KeyHolder::Root(authority.clone()), key_sources(keys));
