@@ -225,10 +225,8 @@ fn printable_text(path: PathBuf) -> Option<(PathBuf, String)> {
     Some((path, lines.collect::<Vec<_>>().join("\n")))
 }
 
-#[test]
-fn every_printed_command_parses() {
-    let mut checker = Checker::new();
-    // Collect the texts to search.
+/// Returns the help, the docs and what the product can print, each with its path.
+fn sources() -> Vec<(PathBuf, String)> {
     let mut help = help::command(Detail::All);
     help.build();
     let mut sources = vec![(PathBuf::from("help"), all_help(&mut help))];
@@ -243,9 +241,37 @@ fn every_printed_command_parses() {
     // The help's own source is covered by its rendered text.
     let product = product.filter(|path| !path.parent().unwrap().ends_with("help"));
     sources.extend(product.filter_map(printable_text));
-    // Check every command in them.
+    sources
+}
+
+#[test]
+fn saved_tokens_are_private() {
+    let commands = [
+        "cluster init",
+        "cluster join-token",
+        "token create",
+        "token rotate",
+    ];
     let (mut count, mut problems) = (0, Vec::new());
-    for (path, text) in sources {
+    for (path, text) in sources() {
+        for line in text.lines().filter(|line| line.contains(" > ")) {
+            if commands.iter().any(|command| line.contains(command)) {
+                count += 1;
+                if !line.contains("(umask 077; ") {
+                    problems.push(format!("{}: {line}", path.display()));
+                }
+            }
+        }
+    }
+    assert!(count > 10, "the search found only {count} commands");
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
+}
+
+#[test]
+fn every_printed_command_parses() {
+    let mut checker = Checker::new();
+    let (mut count, mut problems) = (0, Vec::new());
+    for (path, text) in sources() {
         let may_name_duplicates = COMPATIBILITY_PAGES.iter().any(|page| path.ends_with(page));
         for (command, complete) in checker.find(&text) {
             if NOT_COMMANDS

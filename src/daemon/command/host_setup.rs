@@ -114,7 +114,7 @@ fn cluster_commands(configs: &[GeneratedConfig]) -> Vec<String> {
             ));
         } else {
             commands.push(
-                "until aegis-updates cluster join-token > join.token; do sleep 1; done".to_owned(),
+                "until (umask 077; aegis-updates cluster join-token > join.token); do sleep 1; done".to_owned(),
             );
             commands.push(format!(
                 "aegis-updates cluster join{config_flag} --join-token-file join.token"

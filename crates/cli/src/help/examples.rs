@@ -81,3 +81,12 @@ pub fn for_command(path: &str) -> Vec<&'static str> {
     let belongs = |example: &&str| *example == path || example.starts_with(&prefix);
     EXAMPLES.iter().copied().filter(belongs).collect()
 }
+
+/// Returns an example as a shell command. One that saves a token creates a private file.
+pub(super) fn command_line(example: &str) -> String {
+    if example.contains(" > ") && example.ends_with(".token") {
+        format!("(umask 077; aegis-updates {example})")
+    } else {
+        format!("aegis-updates {example}")
+    }
+}

@@ -104,7 +104,7 @@ fn lay_out(command: Command, parent: &str, globals: &[Arg], detail: Detail) -> C
     } else if !examples.is_empty() {
         let mut text = heading(&command, "Examples");
         for example in examples {
-            let _ = write!(text, "\n  aegis-updates {example}");
+            let _ = write!(text, "\n  {}", examples::command_line(example));
         }
         command = command.after_help(text);
     }

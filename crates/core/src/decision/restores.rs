@@ -1,6 +1,6 @@
 //! What a member reports after hosts were restored from older copies of their data directories.
 
-use super::wait::Wait;
+use super::wait::{JOIN_TOKEN_COMMAND, Wait};
 use crate::base::ids::NodeName;
 use crate::base::text::format_names;
 
@@ -44,7 +44,7 @@ pub fn restored_peer(peer: &NodeName) -> Wait {
             "first, with a quorum",
             format!("aegis-updates cluster remove {peer}"),
         )
-        .help("then", "aegis-updates cluster join-token > FILE")
+        .help("then", JOIN_TOKEN_COMMAND)
         .help(
             format!("finally, on {peer}, with its daemon stopped"),
             "aegis-updates cluster join --join-token-file FILE",
@@ -59,10 +59,7 @@ fn help_recover(wait: Wait, host: &str) -> Wait {
             "there, for each other node",
             "aegis-updates cluster remove NODE",
         )
-        .help(
-            "there, for each other node",
-            "aegis-updates cluster join-token > FILE",
-        )
+        .help("there, for each other node", JOIN_TOKEN_COMMAND)
         .help(
             "on each other host",
             "aegis-updates cluster join --join-token-file FILE",

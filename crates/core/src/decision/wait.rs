@@ -9,6 +9,8 @@ use crate::base::ids::{NodeName, PlanId};
 /// The command that replaces an irreversible release with a newer one when a rollback is
 /// impossible.
 pub const ROLL_FORWARD_COMMAND: &str = "aegis-updates roll VERSION --irreversible --instead";
+/// The command that saves a join token in a file that only its owner can read.
+pub(super) const JOIN_TOKEN_COMMAND: &str = "(umask 077; aegis-updates cluster join-token > FILE)";
 
 /// A condition that a plan is waiting for, or that needs an operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

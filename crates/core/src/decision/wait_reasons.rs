@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 
 use semver::Version;
 
+use super::wait::JOIN_TOKEN_COMMAND;
 pub use super::wait::{Help, Wait, WaitKind};
 use crate::access::replacement::Replacement;
 use crate::base::ids::{NodeName, PlanId};
@@ -156,7 +157,7 @@ pub fn outdated(node: &NodeName) -> Wait {
         "on a host that has a quorum",
         format!("aegis-updates cluster remove {node}"),
     )
-    .help("then, there", "aegis-updates cluster join-token > FILE")
+    .help("then, there", JOIN_TOKEN_COMMAND)
     .help(
         "finally, on this host, with its daemon stopped",
         "aegis-updates cluster join --join-token-file FILE",
@@ -174,10 +175,7 @@ pub fn removed(node: &NodeName, is_serving: bool) -> Wait {
         "{node} was removed from the cluster, and the state shown here is stale. {rotation}"
     );
     Wait::needs_operator("removed_member", node, detail)
-        .help(
-            "to rejoin, on another host",
-            "aegis-updates cluster join-token > FILE",
-        )
+        .help("to rejoin, on another host", JOIN_TOKEN_COMMAND)
         .help(
             "then, on this host, with its daemon stopped",
             "aegis-updates cluster join --join-token-file FILE",

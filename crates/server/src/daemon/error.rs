@@ -113,8 +113,8 @@ impl fmt::Display for Error {
         match self {
             Self::NoCluster => f.write_str(
                 "this host is not a member of a cluster. To create one, run `aegis-updates cluster init`. \
-                 To join one, save the output of `aegis-updates cluster join-token` on a member to \
-                 FILE, then run `aegis-updates cluster join --join-token-file FILE` here",
+                 To join one, run `(umask 077; aegis-updates cluster join-token > FILE)` on a member, \
+                 copy FILE to this host, then run `aegis-updates cluster join --join-token-file FILE` here",
             ),
             Self::Form(error) => error.fmt(f),
             Self::Identity(error) => error.fmt(f),
