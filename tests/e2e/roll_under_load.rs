@@ -1,7 +1,7 @@
 //! Tests one rolling update under client load, with the checks that `cargo xtask demo` runs.
 
 use aegis_updates_testbed::releases::Recipe;
-use aegis_updates_testbed::verdict::check_all;
+use aegis_updates_testbed::rules::scenario::check_all;
 use aegis_updates_testbed::{scenarios, stage};
 
 #[tokio::test(flavor = "multi_thread")]

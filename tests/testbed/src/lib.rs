@@ -7,7 +7,7 @@
 //!   every acknowledged write.
 //! - `observer` records database processes and their health, using only `/proc` and the databases'
 //!   own responses.
-//! - `scenarios` defines the demo's updates and `driver` runs them. `verdict` checks the results
+//! - `scenarios` defines the demo's updates and `driver` runs them. `rules` checks the results
 //!   and `report` prints them.
 //! - `trace` stores everything that was observed in a run, and `rules` checks the invariants on it.
 //! - `support`, `stage`, `simulation` and `in_process` are harnesses that the test suites share.
@@ -108,10 +108,4 @@ pub mod trace_builder;
 #[cfg(feature = "testing")]
 pub mod trace_file;
 #[cfg(feature = "testing")]
-pub mod verdict;
-#[cfg(feature = "testing")]
 pub mod wait;
-
-#[cfg(test)]
-#[cfg(feature = "testing")]
-mod verdict_tests;

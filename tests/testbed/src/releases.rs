@@ -99,3 +99,8 @@ async fn run(mut command: Command, action: &str) -> Result<(), Error> {
         stderr_text.trim_end()
     )))
 }
+
+/// Returns the first 12 characters of a digest, which is enough to distinguish test releases.
+pub fn short_digest(digest: &str) -> &str {
+    digest.get(..12).unwrap_or(digest)
+}

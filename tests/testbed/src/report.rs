@@ -1,13 +1,14 @@
 //! Renders scenario results as a text report for operators. A scenario is one update plan run under
 //! client load. The report shows its node order, step durations, database processes, traffic and
-//! checks. The checks themselves are in `verdict`.
+//! checks. The checks themselves are in `rules::scenario`.
 
 use std::fmt::Write;
 
 use super::balancer::EventKind;
 use super::load::Outcome;
-use super::verdict::{check_all, short_digest};
 use crate::node_updates::{NodeUpdate, node_updates, overhead, staging_ms};
+use crate::releases::short_digest;
+use crate::rules::scenario::check_all;
 use crate::scenario_result::ScenarioResult;
 
 /// The update steps that get a column, in execution order. `Soaking` is the final period in which

@@ -1,5 +1,5 @@
 //! The result of one scenario, which is one plan run under client load: what was observed and what
-//! was expected. `verdict` compares the two.
+//! was expected. `rules::scenario` compares the two.
 
 use std::collections::{BTreeMap, BTreeSet};
 

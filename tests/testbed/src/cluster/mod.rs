@@ -21,10 +21,9 @@ use super::api::Api;
 use super::clock::Clock;
 use super::error::Error;
 use super::ports::Port;
-use super::releases::{Recipe, Release};
+use super::releases::{Recipe, Release, short_digest};
 use super::support::origin::Origin;
 use super::timings::Timings;
-use super::verdict::short_digest;
 
 /// The binaries and settings that all clusters of a run share.
 #[derive(Debug, Clone)]

@@ -4,7 +4,7 @@
 //!
 //! It is also a violation if the run had no traffic, or if some writes were not read back.
 
-use crate::trace::{Trace, TraceEvent};
+use crate::trace::{Trace, TraceEvent, Traffic};
 
 pub fn check(trace: &Trace) -> Vec<String> {
     let failures_allowed = trace.faults().any(|fault| !fault.databases.is_empty())
@@ -16,25 +16,51 @@ pub fn check(trace: &Trace) -> Vec<String> {
             continue;
         };
         sent += traffic.sent;
-        if traffic.failed > 0 && !failures_allowed {
-            violations.push(format!(
-                "{} of {} requests failed: {:?}",
-                traffic.failed, traffic.sent, traffic.failure_samples
-            ));
+        if !failures_allowed {
+            violations.extend(check_requests(traffic).err());
         }
-        if traffic.read_back != traffic.acknowledged {
-            violations.push(format!(
-                "{} of {} acknowledged writes were read back",
-                traffic.read_back, traffic.acknowledged
-            ));
-        }
-        let lost = traffic.lost.iter();
-        violations.extend(lost.map(|lost| format!("an acknowledged write was lost: {lost}")));
+        violations.extend(check_read_back(traffic).err());
+        violations.extend(check_no_loss(traffic).err());
     }
     if sent == 0 {
         violations.push("there was no traffic".to_owned());
     }
     violations
+}
+
+/// Checks that no request failed.
+pub(super) fn check_requests(traffic: &Traffic) -> Result<(), String> {
+    if traffic.failed == 0 {
+        return Ok(());
+    }
+    Err(format!(
+        "{} of {} requests failed: {}",
+        traffic.failed,
+        traffic.sent,
+        traffic.failure_samples.join(", ")
+    ))
+}
+
+/// Checks that the test read back every acknowledged write.
+pub(super) fn check_read_back(traffic: &Traffic) -> Result<(), String> {
+    if traffic.read_back == traffic.acknowledged {
+        return Ok(());
+    }
+    Err(format!(
+        "{} of {} acknowledged writes were read back",
+        traffic.read_back, traffic.acknowledged
+    ))
+}
+
+/// Checks that no acknowledged write was lost.
+pub(super) fn check_no_loss(traffic: &Traffic) -> Result<(), String> {
+    let Some(first) = traffic.lost.first() else {
+        return Ok(());
+    };
+    let count = traffic.lost.len();
+    Err(format!(
+        "an acknowledged write was lost: {first} ({count} in total)"
+    ))
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Checks for the invariants that `docs/internals/invariants.md` numbers I1 to I23. Each module
-//! checks one invariant, except the helpers `journal_state` and `fixtures`.
+//! checks one invariant, except the helpers `journal_state` and `fixtures`, and `scenario`, which
+//! checks what one particular run expects.
 //!
 //! A module's `check` function examines a trace, the events of one test run as recorded from
 //! outside the daemons, and returns one message per violation. Each has a test in which a
@@ -28,6 +29,8 @@ pub mod plan_outcome;
 mod point_of_no_return;
 pub mod quorum_loss;
 pub mod revoked_releases;
+#[cfg(feature = "testing")]
+pub mod scenario;
 pub mod single_generation;
 pub mod state_digest;
 pub mod verified_binaries;

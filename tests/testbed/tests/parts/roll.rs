@@ -11,10 +11,11 @@ use aegis_updates_testbed::node_updates::StepFact;
 use aegis_updates_testbed::observations::Health;
 use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::read_back::read_back;
+use aegis_updates_testbed::rules::scenario::{Verdict, check_all};
 use aegis_updates_testbed::scenario_result::{Expected, ScenarioResult, UpdateOrder};
 use aegis_updates_testbed::support::node::{NODE_TIMEOUT, Node};
 use aegis_updates_testbed::support::wait::wait_until;
-use aegis_updates_testbed::{report, scenario_result, verdict};
+use aegis_updates_testbed::{report, scenario_result};
 
 use crate::fixture::{FakeDaemon, Fixture, failures, load_config, three_fake_daemons};
 
@@ -185,9 +186,9 @@ fn expected(fixture: &Fixture) -> Expected {
 
 /// Returns the failed checks, except the load rate and the observer's scan gaps. Those depend on
 /// how busy the machine is with other tests.
-fn failed_checks(result: &ScenarioResult) -> Vec<verdict::Verdict> {
+fn failed_checks(result: &ScenarioResult) -> Vec<Verdict> {
     let machine_dependent = ["load", "observer"];
-    let verdicts = verdict::check_all(result).into_iter();
+    let verdicts = check_all(result).into_iter();
     verdicts
         .filter(|verdict| !verdict.ok && !machine_dependent.contains(&verdict.name))
         .collect()

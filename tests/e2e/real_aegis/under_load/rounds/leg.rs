@@ -2,7 +2,7 @@
 //! version, and the return to the old one. Each leg runs one update plan under traffic behind
 //! HAProxy, and may kill the leader's daemon.
 //!
-//! The outcome is checked twice. `verdict::check_all` compares it with the expected result, and
+//! The outcome is checked twice. `rules::scenario` compares it with the expected result, and
 //! `rules::violations` checks the safety invariants on the trace (the recorded events of the leg).
 
 use std::time::Duration;
@@ -16,13 +16,13 @@ use aegis_updates_testbed::haproxy::Haproxy;
 use aegis_updates_testbed::install_watcher::InstallWatcher;
 use aegis_updates_testbed::journal::Record;
 use aegis_updates_testbed::releases::Release;
+use aegis_updates_testbed::rules::scenario::check_all;
 use aegis_updates_testbed::sampler::Sampler;
 use aegis_updates_testbed::scenario_result::ScenarioResult;
 use aegis_updates_testbed::scenario_run::{PlanAction, ScenarioRun, ScenarioSpec};
 use aegis_updates_testbed::trace::{
     FORMAT, Fault, FinalState, Header, Plan, Trace, TraceEvent, Traffic,
 };
-use aegis_updates_testbed::verdict::check_all;
 use aegis_updates_testbed::{rules, scenario_result};
 use tokio::time::{Instant, sleep};
 
@@ -139,8 +139,7 @@ pub async fn run_leg(cluster: &mut Cluster, leg: Leg<'_>) -> Result<LegOutcome, 
     })
 }
 
-/// Collects violations from both the verdicts and the trace rules. They overlap, but check in
-/// different ways.
+/// Returns the unmet expectations and the violated invariants.
 fn violations(result: &ScenarioResult, trace: &Trace) -> Vec<String> {
     let failed = check_all(result).into_iter().filter(|verdict| !verdict.ok);
     // Ignore the verdict that the process list was scanned often enough, because the trace rules

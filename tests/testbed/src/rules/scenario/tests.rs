@@ -1,15 +1,14 @@
-//! Tests for `verdict`, which checks the result of a demo scenario. Each case introduces one defect
-//! into a passing result, and expects the matching check to fail.
+//! Each case introduces one defect into a passing result, and expects the matching check to fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::load::{Acknowledged, Log, Outcome, RequestKind, RequestRecord};
-use super::process::ProcessInstance;
-use super::read_back::ReadBack;
-use super::report::{all_passed, render};
-use super::verdict::check_all;
+use super::check_all;
+use crate::load::{Acknowledged, Log, Outcome, RequestKind, RequestRecord};
 use crate::node_updates::StepFact;
 use crate::observations::{Health, HealthChange, Observations, Process};
+use crate::process::ProcessInstance;
+use crate::read_back::ReadBack;
+use crate::report::{all_passed, render};
 use crate::scenario_result::{
     Expected, ExpectedDatabase, FailurePolicy, ScenarioResult, UpdateOrder,
 };

@@ -1,0 +1,40 @@
+//! Checks a scenario (one plan run under client load) against its expectations. The `report` module
+//! prints the verdicts.
+//!
+//! An invariant must hold under any fault, so it accepts many outcomes. A scenario expects exactly
+//! one: this status, these nodes in this order, and this many starts of these binaries.
+
+mod databases;
+mod plan;
+#[cfg(test)]
+mod tests;
+mod traffic;
+
+use crate::scenario_result::ScenarioResult;
+
+/// The outcome of one check.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Verdict {
+    pub name: &'static str,
+    pub ok: bool,
+    /// What was observed and, for a failed check, what was expected.
+    pub detail: String,
+}
+
+/// Runs every check on a scenario, in the order of the report.
+pub fn check_all(scenario: &ScenarioResult) -> Vec<Verdict> {
+    vec![
+        plan::status(scenario),
+        plan::updated_nodes(scenario),
+        plan::order(scenario),
+        traffic::requests(scenario),
+        traffic::load_was_sufficient(scenario),
+        traffic::writes(scenario),
+        databases::availability(scenario),
+        databases::starts(scenario),
+        databases::final_digests(scenario),
+        databases::only_allowed_binaries(scenario),
+        databases::versions(scenario),
+        databases::observer_coverage(scenario),
+    ]
+}
