@@ -2,6 +2,7 @@
 //! while a member is running.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use rocksdb::{DB, DBRecoveryMode, IteratorMode, Options};
@@ -22,11 +23,19 @@ const READ_ATTEMPTS: usize = 3;
 pub struct DamagedFile {
     pub path: PathBuf,
     pub reason: String,
+    /// Whether this process lacks permission to read the file, which may be intact.
+    pub is_access_denied: bool,
 }
 
 fn damaged(path: PathBuf, reason: impl ToString) -> DamagedFile {
     let reason = reason.to_string();
-    DamagedFile { path, reason }
+    let is_access_denied =
+        fs::File::open(&path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+    DamagedFile {
+        path,
+        reason,
+        is_access_denied,
+    }
 }
 
 /// Checks the files that every store has, without opening the database. Returns the path of the
@@ -92,7 +101,10 @@ fn verify_once(dir: &Path) -> Result<Option<Identity>, DamagedFile> {
             _ => db.join("*.log"),
         },
     };
-    Err(damaged(path, reason))
+    let mut file = damaged(path, &reason);
+    // `path` may be a guess, and RocksDB reports the operating system's error only as text.
+    file.is_access_denied |= reason.contains("Permission denied");
+    Err(file)
 }
 
 /// The state is incomplete during an installation, so its Raft snapshot cannot be built again.
@@ -144,4 +156,18 @@ fn write_ahead_logs(db: &Path) -> Vec<PathBuf> {
         .map(|entry| entry.path())
         .filter(|path| path.extension().is_some_and(|suffix| suffix == "log"))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quoted_content_is_not_an_access_error() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("format"), "Permission denied").unwrap();
+        let file = check_layout(dir.path()).unwrap_err();
+        assert!(file.reason.contains("Permission denied"), "{file:?}");
+        assert!(!file.is_access_denied);
+    }
 }

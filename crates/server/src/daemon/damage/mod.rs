@@ -260,8 +260,7 @@ fn read_text(path: &Path, repair: Repair) -> Result<String, Damage> {
 
 impl From<inspect::DamagedFile> for Damage {
     fn from(file: inspect::DamagedFile) -> Self {
-        // RocksDB reports the operating system's error only as text.
-        let repair = if file.reason.contains("Permission denied") {
+        let repair = if file.is_access_denied {
             Repair::GrantAccess
         } else {
             Repair::ReplaceMembership
