@@ -96,6 +96,20 @@ pub struct PreviewNode {
     /// Why the host cannot fetch or install the release. Null if there is no error or the host was
     /// unreachable.
     pub artifact_error: Option<String>,
+    /// Whether `artifact_error` is from the request to the release's origin. Null if there is no
+    /// error, or the leader runs an older version.
+    #[serde(default)]
+    pub origin_failed: Option<bool>,
+}
+
+impl PreviewNode {
+    /// Returns whether the host failed to get the release from its origin.
+    pub fn has_origin_error(&self) -> bool {
+        // An older leader sends only the text, which names the URL if the origin failed.
+        let error = self.artifact_error.as_deref();
+        self.origin_failed
+            .unwrap_or_else(|| error.is_some_and(|error| error.contains("://")))
+    }
 }
 
 /// A host's reachability and health, as seen by the leader or reported by the host itself.

@@ -247,6 +247,7 @@ fn waves(
         disk_free_bytes: None,
         artifact_bytes: None,
         artifact_error: None,
+        origin_failed: None,
     };
     let (canaries, others) = nodes.split_at(nodes.len().min(strategy.canary as usize));
     let waves = [canaries, others].map(|nodes| match strategy.order {

@@ -534,8 +534,8 @@ fn describe_obstacles(preview: &Preview, superseded: Option<PlanId>) -> Vec<Stri
             Obstacle::Blocked(blocked) => gates = blocked,
         }
     }
-    // Only an error from a download names the URL.
-    if reasons.iter().any(|reason| reason.contains("://")) {
+    let mut nodes = preview.waves.iter().flatten();
+    if nodes.any(|node| node.has_origin_error()) {
         reasons.push(
             "if the hosts cannot reach the server, upload the release with `aegis-updates roll VERSION --file FILE`, or import \
              signed releases with `aegis-updates release archive import ARCHIVE`"

@@ -173,10 +173,14 @@ impl HostCheck {
             Some(_) => Some(Ok(stored_bytes)),
             None => self.artifact,
         };
+        let is_installable = self.install_error.is_none();
         match self.install_error.map(Err).or(size_result) {
             None => {}
             Some(Ok(bytes)) => node.artifact_bytes = bytes,
-            Some(Err(why)) => node.artifact_error = Some(why),
+            Some(Err(why)) => {
+                node.artifact_error = Some(why);
+                node.origin_failed = Some(is_installable);
+            }
         }
     }
 }
@@ -280,4 +284,35 @@ pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, String> {
 
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     msgpack::decode(bytes).map_err(|error| format!("failed to decode a peer message: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn origin_error_is_read_from_text_only_for_older_leaders() {
+        let older = serde_json::json!({
+            "node": "n1",
+            "leads": false,
+            "already_there": false,
+            "artifact_error": "failed to fetch https://example.com/db",
+        });
+        let mut node: PreviewNode = serde_json::from_value(older).unwrap();
+        assert!(node.has_origin_error());
+
+        let unfit = HostCheck {
+            install_error: Some("no space for https://example.com/db".to_owned()),
+            ..HostCheck::default()
+        };
+        unfit.apply_to(None, &mut node);
+        assert!(!node.has_origin_error());
+
+        let unreachable = HostCheck {
+            artifact: Some(Err("connection refused".to_owned())),
+            ..HostCheck::default()
+        };
+        unreachable.apply_to(None, &mut node);
+        assert!(node.has_origin_error());
+    }
 }
