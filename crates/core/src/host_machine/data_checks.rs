@@ -16,7 +16,7 @@
 //! `data::procedure` implements the effects. If the node's assigned work (its intent) has no data
 //! policy, they are all skipped.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::action::Effect;
 use super::context::{Flow, StepContext};
@@ -43,9 +43,9 @@ const ATTEMPTS_MAX: u32 = 3;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataEffect {
     /// Tries the target on a copy of the data. Fails if it would lose data that is not accepted.
-    Rehearse(DataTask),
+    Rehearse(#[serde(serialize_with = "serialize_for_ledger")] DataTask),
     /// Shuts clients out, counts the data and decides what to restore. Fails if data would be lost.
-    Protect(DataTask),
+    Protect(#[serde(serialize_with = "serialize_for_ledger")] DataTask),
     /// Counts the data again. A `Permanent` failure means that data is missing.
     Compare,
     /// Delivers the stored writes, and lets clients and peers reach the database again. It also
@@ -76,6 +76,23 @@ pub struct DataTask {
     pub start_timeout: Millis,
     /// How long a rehearsed binary may take to exit.
     pub stop_timeout: Millis,
+}
+
+/// Adds a field that daemons of cluster version 2 require. The ledger stores the running effect, so
+/// such a daemon could otherwise not start after a downgrade. `false` makes it assume that clients
+/// may have written.
+fn serialize_for_ledger<S: Serializer>(task: &DataTask, serializer: S) -> Result<S::Ok, S::Error> {
+    #[derive(Serialize)]
+    struct Stored<'a> {
+        #[serde(flatten)]
+        task: &'a DataTask,
+        is_quiesced: bool,
+    }
+    let stored = Stored {
+        task,
+        is_quiesced: false,
+    };
+    stored.serialize(serializer)
 }
 
 /// The output of a successful data effect.
@@ -353,4 +370,33 @@ fn data_task(context: &StepContext, work: &Work) -> Option<DataTask> {
         start_timeout: intent.deadlines.verify,
         stop_timeout: intent.deadlines.stop,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_effect_has_the_fields_that_older_daemons_require() {
+        let task = DataTask::recovery(Digest::of(b"old"));
+        for (name, effect) in [
+            ("Rehearse", DataEffect::Rehearse(task.clone())),
+            ("Protect", DataEffect::Protect(task)),
+        ] {
+            let stored = serde_json::to_value(&effect).unwrap();
+            for field in [
+                "generation",
+                "target",
+                "is_rollback",
+                "needs_no_copy",
+                "policy",
+                "start_timeout",
+                "stop_timeout",
+            ] {
+                assert!(stored[name].get(field).is_some(), "{name} lacks {field}");
+            }
+            assert_eq!(stored[name]["is_quiesced"], false);
+            assert_eq!(DataEffect::deserialize(stored).unwrap(), effect);
+        }
+    }
 }
