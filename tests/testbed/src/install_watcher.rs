@@ -50,7 +50,11 @@ fn run(paths: &[(String, PathBuf)], clock: Clock, stopped: &Receiver<()>) -> Vec
     let mut stamps: Vec<Option<Option<Stamp>>> = vec![None; paths.len()];
     loop {
         for ((database, path), last) in paths.iter().zip(&mut stamps) {
+            // The lock can be taken or released during the inspection, so check before and after.
+            let lock_file = path.with_added_extension("locked-by-aegis-updates");
+            let had_lock_file = lock_file.exists();
             let (stamp, file) = inspect(path);
+            let has_lock_file = had_lock_file || lock_file.exists();
             if *last == Some(stamp) {
                 continue;
             }
@@ -64,6 +68,7 @@ fn run(paths: &[(String, PathBuf)], clock: Clock, stopped: &Receiver<()>) -> Vec
                 mode,
                 owner,
                 group,
+                has_lock_file,
             });
         }
         if stopped.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {

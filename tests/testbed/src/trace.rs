@@ -136,6 +136,9 @@ pub struct InstallPath {
     pub mode: u32,
     pub owner: u32,
     pub group: u32,
+    /// Whether the start lock's file was next to the binary.
+    #[serde(default)]
+    pub has_lock_file: bool,
 }
 
 /// A plan of the run, and what the test knows about its release in advance.

@@ -242,6 +242,7 @@ pub fn path(at_ms: u64, name: &str, sha256: Option<&str>, mode: u32) -> TraceEve
         mode,
         owner: 0,
         group: 0,
+        has_lock_file: false,
     })
 }
 
