@@ -3,6 +3,7 @@
 //! cluster's files are kept.
 
 mod files;
+mod prune;
 mod rounds;
 mod scenarios;
 

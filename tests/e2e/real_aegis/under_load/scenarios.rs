@@ -20,7 +20,7 @@ use aegis_updates_testbed::scenario_run::{PlanAction, ScenarioRun, ScenarioSpec}
 use aegis_updates_testbed::scenarios::plan_body;
 use serde_json::json;
 
-use super::files;
+use super::{files, prune};
 
 /// Minimum number of acknowledged writes during a full roll.
 const WRITES_MIN: usize = 1_000;
@@ -178,7 +178,12 @@ async fn run_scenario(
     let balancer = Haproxy::start(cluster, super::AGENT_CHECK_INTERVAL)?;
     let mut run = ScenarioRun::start_behind(Box::new(balancer), cluster, spec).await?;
     let status = run.wait_for_plan(cluster).await?;
-    run.finish(cluster, status, expected).await
+    let result = run.finish(cluster, status, expected).await?;
+    // Deleting a lost key would fail, and hide the report of its loss.
+    if result.read_back.lost.is_empty() {
+        prune::keep_sample(result.load.acknowledged.clone(), &cluster.databases()).await?;
+    }
+    Ok(result)
 }
 
 /// Returns the expected databases, with each node's number of starts replaced.

@@ -11,7 +11,6 @@
 
 mod baseline_loss;
 mod leg;
-mod prune;
 mod script;
 
 use std::time::Duration;
@@ -29,6 +28,8 @@ use aegis_updates_testbed::scenarios::plan_body;
 use leg::{Leg, LegOutcome, run_leg};
 use script::{ReturnMethod, Script};
 use serde_json::json;
+
+use super::prune;
 
 /// Maximum number of violations printed per round.
 const PRINTED_VIOLATIONS_MAX: usize = 10;

@@ -1,5 +1,5 @@
-//! Deletes most of the keys that one round of the endurance test wrote, after they have been read
-//! back. A sample is kept, to be checked at the end of the run.
+//! Deletes most of the keys that a scenario or a round wrote, after they have been read back. A
+//! sample is kept, which the rounds check again at the end of the run.
 //!
 //! `aegis-server` rewrites its whole key file on every write, so it would slow down if the keys
 //! accumulated.
