@@ -52,10 +52,17 @@ pub fn upgrade(arguments: &[String]) -> Result<(), Failure> {
     }
     let build_env = setup::test_env()?;
     let servers = real_aegis::ensure_servers(&build_env)?;
+    let mut failed = Vec::new();
     for (commit, binary, filter) in UPGRADES {
-        run(test_command(&build_env, commit, binary, filter)?.env(real_aegis::ENV_VAR, &servers))?;
+        let mut command = test_command(&build_env, commit, binary, filter)?;
+        if let Err(failure) = run(command.env(real_aegis::ENV_VAR, &servers)) {
+            failed.push(format!("upgrade from {commit}: {failure}"));
+        }
     }
-    Ok(())
+    if failed.is_empty() {
+        return Ok(());
+    }
+    Err(Failure(failed.join("\n")))
 }
 
 /// Builds `commit`, and returns the command that runs the ignored tests that match `filter` with
@@ -99,8 +106,10 @@ fn build(build_env: &BuildEnv, commit: &str) -> Result<(String, PathBuf), Failur
     let (source, archive) = (target.join(&commit), target.join("source.tar"));
     fs::create_dir_all(&source).map_err(error_at(source.display()))?;
     run(git().args(["archive", &commit, "--output"]).arg(&archive))?;
+    // The commits share a target directory. With the commit's date on its files, cargo would reuse
+    // another commit's crates.
     run(Command::new("tar")
-        .arg("-xf")
+        .args(["--touch", "-xf"])
         .arg(&archive)
         .current_dir(&source))?;
     // Fixtures need fail points and frequent Raft snapshots. The format 1 release has a different
