@@ -19,54 +19,67 @@ use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::{scenarios, stage};
+use futures_util::future::join_all;
 use serde_json::json;
 use tokio::time::Instant;
 
 use crate::crash_matrix_cells::{Cell, Role, Victim, cells, default_cells};
+use crate::rounds::env_number;
 
 /// Maximum time from the kill to the end of the plan.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(60);
+/// How many clusters share the whole matrix. The environment variable `JOBS` overrides it.
+const DEFAULT_JOBS: u64 = 2;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn twelve_cells() {
-    run(default_cells()).await;
+    run(&default_cells(), 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "all 54 cells take most of an hour: `cargo xtask crash-matrix`"]
+#[ignore = "all 54 cells take several minutes: `cargo xtask crash-matrix`"]
 async fn every_cell() {
-    run(cells().collect()).await;
+    let jobs = env_number("JOBS").unwrap_or(DEFAULT_JOBS).max(1);
+    run(&Vec::from_iter(cells()), jobs as usize).await;
 }
 
-/// Runs the cells in order on one cluster, which is replaced after a cell fails.
-async fn run(cells: Vec<Cell>) {
-    let mut table = Vec::new();
-    let mut failures = 0;
+/// Divides the cells among `jobs` concurrent clusters, and panics if any cell fails.
+async fn run(cells: &[Cell], jobs: usize) {
+    let shares = cells.chunks(cells.len().div_ceil(jobs));
+    let rows = join_all(shares.map(run_in_order)).await.concat();
+    println!("\nhost       step        killed");
+    for row in &rows {
+        let (Ok(line) | Err(line)) = row;
+        println!("{line}");
+    }
+    let failed: Vec<_> = rows.into_iter().filter_map(Result::err).collect();
+    assert!(
+        failed.is_empty(),
+        "cells that did not end as expected:\n{}",
+        failed.join("\n")
+    );
+}
+
+/// Runs the cells on one cluster, which is replaced after a cell fails. Returns a table row for
+/// each cell.
+async fn run_in_order(cells: &[Cell]) -> Vec<Result<String, String>> {
+    let mut rows = Vec::new();
     let mut reusable: Option<Cluster> = None;
-    for (number, cell) in cells.into_iter().enumerate() {
+    for (number, &cell) in cells.iter().enumerate() {
         let mut cluster = match reusable.take() {
             Some(cluster) => cluster,
             None => stage::cluster().await,
         };
-        let outcome = run_cell(&mut cluster, cell, &format!("1.0.{}", number + 1)).await;
-        let line = match &outcome {
-            Ok(line) => format!("{cell} ok   {line}"),
-            Err(why) => format!("{cell} FAIL {why}"),
-        };
+        let row = run_cell(&mut cluster, cell, &format!("1.0.{}", number + 1))
+            .await
+            .map(|line| format!("{cell} ok   {line}"))
+            .map_err(|why| format!("{cell} FAIL {why}"));
+        let (Ok(line) | Err(line)) = &row;
         println!("{line}");
-        table.push(line);
-        match outcome {
-            Ok(_) => reusable = Some(cluster),
-            Err(_) => failures += 1,
-        }
+        reusable = row.is_ok().then_some(cluster);
+        rows.push(row);
     }
-    println!("\nhost       step        killed\n{}", table.join("\n"));
-    assert_eq!(
-        failures,
-        0,
-        "cells that did not end as expected:\n{}",
-        table.join("\n")
-    );
+    rows
 }
 
 /// Runs one cell, and returns a one-line description of the result.

@@ -19,10 +19,10 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         .args(["build", "--workspace", "--bins", "--examples"])
         .args(FEATURES))?;
     // Use `cargo test`, which prints rows as they finish. Nextest would time out a test that runs
-    // for most of an hour.
+    // this long.
     run(build_env
         .cargo()
-        .args(["test", "--test", "e2e"])
+        .args(["test", "--workspace", "--test", "e2e"])
         .args(FEATURES)
         .args(["--", "--ignored", "--exact", TEST])
         .arg("--nocapture"))

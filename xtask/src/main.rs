@@ -62,7 +62,7 @@ Test:
   mutants [FILE ...]
            Run mutation tests on the pure layers
   crash-matrix
-           Run every cell of the crash matrix on real daemons (takes most of an hour)
+           Run every cell of the crash matrix on real daemons (JOBS=N at a time; default: 2)
   real-aegis [--rounds N [--from N]]
            Roll the real aegis-server from 0.2.6 to 0.3.0 behind HAProxy. With --rounds, roll
            forward and back N times, and kill the leader's daemon in every second round
