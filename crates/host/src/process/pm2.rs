@@ -91,6 +91,28 @@ impl Pm2 {
         run(&self.name(), self.pm2_command(arguments).await?).await
     }
 
+    /// Runs `pm2 stop` or `pm2 restart`. Both wait for the database to exit, which can outlast the
+    /// command's timeout. PM2 completes the request anyway, and the caller has its own deadline.
+    async fn request(&self, verb: &str) -> Result<(), Error> {
+        let Err(error) = self.run_pm2(&[verb, &self.name]).await else {
+            return Ok(());
+        };
+        let list = self.run_pm2(&["jlist"]).await.unwrap_or_default();
+        if self.has_accepted(verb, &list) {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    }
+
+    /// Whether the process list shows that PM2 has acted on a `stop` or `restart` request.
+    fn has_accepted(&self, verb: &str, list: &str) -> bool {
+        self.find_entry(list).is_ok_and(|entry| {
+            let status = entry.pm2_env.status.as_str();
+            matches!((verb, status), (_, "stopping") | ("stop", "stopped"))
+        })
+    }
+
     async fn pm2_command(&self, arguments: &[&str]) -> Result<Command, Error> {
         let home = self.home.clone();
         let pm2_daemon = files::run_blocking(move || pm2_daemon(&home)).await;
@@ -133,6 +155,10 @@ impl Pm2 {
     }
 
     fn parse_process_list(&self, output: &str) -> Result<ServiceStatus, Error> {
+        self.find_entry(output).map(ProcessEntry::into_status)
+    }
+
+    fn find_entry(&self, output: &str) -> Result<ProcessEntry, Error> {
         // PM2 may print notices before the JSON.
         let list = output.find("[{").or_else(|| output.find("[]"));
         let list = list.and_then(|at| output.get(at..)).unwrap_or_default();
@@ -143,9 +169,7 @@ impl Pm2 {
             .into_iter()
             .filter(|entry| entry["name"] == self.name);
         match (matching.next(), matching.next()) {
-            (Some(only), None) => Ok(ProcessEntry::deserialize(only)
-                .map_err(parse_error)?
-                .into_status()),
+            (Some(only), None) => ProcessEntry::deserialize(only).map_err(parse_error),
             (None, _) => Err(self.error("no process has this name".to_owned())),
             (Some(_), Some(_)) => Err(self.error("several processes have this name".to_owned())),
         }
@@ -307,11 +331,11 @@ impl ServiceBackend for Pm2 {
     }
 
     fn restart(&self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move { self.run_pm2(&["restart", &self.name]).await.map(drop) })
+        Box::pin(self.request("restart"))
     }
 
     fn stop(&self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move { self.run_pm2(&["stop", &self.name]).await.map(drop) })
+        Box::pin(self.request("stop"))
     }
 
     fn status_cache_ttl(&self) -> Duration {
@@ -392,5 +416,17 @@ mod tests {
             (status.stop_blocker, status.restart_delay),
             (None, Duration::from_secs(2))
         );
+    }
+
+    #[test]
+    fn slow_stop_counts_as_an_accepted_request() {
+        let pm2 = Pm2::new("db".to_owned(), PathBuf::from("/srv/.pm2"));
+        let list = |status: &str| format!(r#"[{{"name":"db","pm2_env":{{"status":"{status}"}}}}]"#);
+        for verb in ["stop", "restart"] {
+            assert!(pm2.has_accepted(verb, &list("stopping")));
+            assert_eq!(pm2.has_accepted(verb, &list("stopped")), verb == "stop");
+            assert!(!pm2.has_accepted(verb, &list("online")));
+            assert!(!pm2.has_accepted(verb, ""));
+        }
     }
 }
