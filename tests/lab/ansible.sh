@@ -30,7 +30,7 @@ cli() { XDG_CONFIG_HOME=$work/config "$work/package/usr/bin/aegis-updates" "$@";
 # Runs the playbook, and prints the recap and any errors. The full output is in $work/play.log.
 play() { # ANSIBLE_ARGUMENT...
     local status=0
-    ANSIBLE_HOME=$work/ansible ANSIBLE_NOCOLOR=1 ansible-playbook -v -i "$work/inventory.yml" \
+    LC_ALL=C.UTF-8 ANSIBLE_HOME=$work/ansible ANSIBLE_NOCOLOR=1 ansible-playbook -v -i "$work/inventory.yml" \
         "$here/../../deploy/ansible/site.yml" "$@" < /dev/null > "$work/play.log" 2>&1 || status=$?
     grep -E '^(fatal|ERROR|db[0-9] +:)' "$work/play.log" | cut -c 1-600
     if grep -qE 'au[a-z]_[0-9a-f]{32}' "$work/play.log"; then fail "the playbook printed a token"; fi

@@ -2,10 +2,13 @@
 # Three hosts on one machine: each has an address (10.91.0.1 to 3), a root directory over this machine's, and a systemd of
 # its own. Wants root, iproute2 and systemd. For a shell: `. lab.sh`, then `lab_up`, `on 1 COMMAND …`, `lab_reboot 2`,
 # `lab_down`.
-LAB=${LAB:-/tmp/aegis-lab}
+# The addresses allow one lab in each network namespace, so the default directory is named after that.
+LAB=${LAB:-/tmp/aegis-lab-$(stat -Lc %i /proc/self/ns/net)}
 HOSTS=${HOSTS:-1 2 3}
 
-group_of() { echo "$(findmnt -n -t cgroup2 -o TARGET | head -n 1)/lab$(echo "$LAB" | cksum | cut -d' ' -f1)-$1"; }
+# Names a host's control group and network namespace, which are visible on the whole machine.
+name_of() { echo "lab$(echo "$LAB" | cksum | cut -d' ' -f1)-$1"; }
+group_of() { echo "$(findmnt -n -t cgroup2 -o TARGET | head -n 1)/$(name_of "$1")"; }
 
 lab_boot() { # HOST
     local i=$1 at="$LAB/$1"
@@ -14,7 +17,7 @@ lab_boot() { # HOST
     local group
     group=$(group_of "$i")
     mkdir -p "$group"
-    (echo $BASHPID > "$group/cgroup.procs"; exec ip netns exec "lab$i" unshare --mount --pid --fork --uts --ipc --cgroup --kill-child bash -c '
+    (echo $BASHPID > "$group/cgroup.procs"; exec ip netns exec "$(name_of "$i")" unshare --mount --pid --fork --uts --ipc --cgroup --kill-child bash -c '
         at=$0 name=$1
         mount --make-rprivate /
         mount -t overlay overlay -o "lowerdir=/,upperdir=$at/upper,workdir=$at/work" "$at/root"
@@ -35,19 +38,23 @@ lab_boot() { # HOST
 }
 
 lab_up() {
+    ip link set lo up
     ip link add lab0 type bridge && ip address add 10.91.0.254/24 dev lab0 && ip link set lab0 up
     for i in $HOSTS; do
         mkdir -p "$LAB/$i/upper/etc/systemd/system"
-        for unit in systemd-udevd console-getty getty@tty1 haproxy nginx postgresql prometheus etcd; do
+        for unit in systemd-udevd console-getty getty@tty1 haproxy nginx postgresql prometheus etcd \
+            e2scrub_reap systemd-{sysctl,binfmt,modules-load,timesyncd}; do
             ln -sf /dev/null "$LAB/$i/upper/etc/systemd/system/$unit.service"
         done
+        # apt's daily job would take the dpkg lock.
+        ln -sf /dev/null "$LAB/$i/upper/etc/systemd/system/timers.target"
         echo "db$i" > "$LAB/$i/upper/etc/hostname"
-        ip netns add "lab$i"
-        ip link add "lab$i" type veth peer name eth0 netns "lab$i"
+        ip netns add "$(name_of "$i")"
+        ip link add "lab$i" type veth peer name eth0 netns "$(name_of "$i")"
         ip link set "lab$i" master lab0 up
-        ip -n "lab$i" address add "10.91.0.$i/24" dev eth0
-        ip -n "lab$i" link set eth0 up
-        ip -n "lab$i" link set lo up
+        ip -n "$(name_of "$i")" address add "10.91.0.$i/24" dev eth0
+        ip -n "$(name_of "$i")" link set eth0 up
+        ip -n "$(name_of "$i")" link set lo up
         lab_boot "$i"
     done
     for i in $HOSTS; do lab_wait "$i"; done
@@ -79,10 +86,15 @@ lab_reboot() { lab_cut "$1"; lab_boot "$1"; lab_wait "$1"; }
 lab_down() {
     for i in $HOSTS; do
         kill -9 "$(init_of "$i")" 2> /dev/null
-        ip link delete "lab$i" 2> /dev/null; ip netns delete "lab$i"
+        ip link delete "lab$i" 2> /dev/null; ip netns delete "$(name_of "$i")"
     done
     ip link delete lab0
-    sleep 0.5
-    for i in $HOSTS; do find "$(group_of "$i")" -depth -type d -delete 2> /dev/null; done
+    for i in $HOSTS; do
+        for _ in $(seq 300); do
+            grep -qs 'populated 1' "$(group_of "$i")/cgroup.events" || break
+            sleep 0.1
+        done
+        find "$(group_of "$i")" -depth -type d -delete 2> /dev/null
+    done
     rm -rf "$LAB"
 }

@@ -14,7 +14,7 @@ use std::process::Command;
 
 use crate::real_aegis::{NEW, OLD, ensure_server};
 use crate::setup::{self, BuildEnv, FEATURES};
-use crate::shell::{Failure, error_at, run};
+use crate::shell::{Failure, error_at, log, run};
 use crate::{dist, packages, real_aegis};
 
 /// Filters for the ignored end-to-end tests that `setups` and `--data` run.
@@ -39,14 +39,14 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         }
     };
     let build_env = lab_env()?;
-    let package = dist::package(&build_env, "release")?;
+    let package = package_to_test(&build_env)?;
     let releases = if use_real_database {
         vec![
             (OLD, ensure_server(&build_env, OLD)?),
             (NEW, ensure_server(&build_env, NEW)?),
         ]
     } else {
-        mint_releases(&build_env)?
+        mint_releases(&build_env, manager)?
     };
     let mut script = Command::new("bash");
     build_env.set_env(&mut script);
@@ -58,6 +58,15 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         script.arg(format!("{version}={}", path.display()));
     }
     run(&mut script)
+}
+
+/// Returns the package that `PACKAGE` names, or builds one. Two builds cannot run at once.
+fn package_to_test(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
+    let Ok(path) = std::env::var("PACKAGE") else {
+        return dist::package(build_env, "release");
+    };
+    log(format!("testing {path}, because PACKAGE is set"));
+    fs::canonicalize(&path).map_err(error_at(&path))
 }
 
 fn lab_env() -> Result<BuildEnv, Failure> {
@@ -73,7 +82,7 @@ fn test_ansible_role() -> Result<(), Failure> {
     let build_env = lab_env()?;
     run(Command::new("bash")
         .arg(build_env.workspace().join("tests/lab/ansible.sh"))
-        .arg(dist::package(&build_env, "release")?)
+        .arg(package_to_test(&build_env)?)
         .arg(build_reference_node(&build_env)?))
 }
 
@@ -85,7 +94,7 @@ fn run_tests(filter: &str, manager: &str) -> Result<(), Failure> {
     run(build_env
         .cargo()
         .env("MANAGER", manager)
-        .env("PACKAGE", dist::package(&build_env, "release")?)
+        .env("PACKAGE", package_to_test(&build_env)?)
         .env(real_aegis::ENV_VAR, real_aegis::ensure_servers(&build_env)?)
         .args(["test", "--workspace", "--test", "e2e"])
         .args(FEATURES)
@@ -103,9 +112,12 @@ fn build_reference_node(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
 }
 
 /// Creates three releases of the reference node, the test database. The last never becomes healthy.
-fn mint_releases(build_env: &BuildEnv) -> Result<Vec<(&'static str, PathBuf)>, Failure> {
+fn mint_releases(
+    build_env: &BuildEnv,
+    manager: &str,
+) -> Result<Vec<(&'static str, PathBuf)>, Failure> {
     let node = build_reference_node(build_env)?;
-    let out = build_env.target_directory().join("hosts");
+    let out = build_env.target_directory().join("hosts").join(manager);
     fs::create_dir_all(&out).map_err(error_at(out.display()))?;
     let releases = [
         ("1.0.0", "none"),
