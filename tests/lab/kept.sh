@@ -2,7 +2,7 @@
 # Databases that systemd or PM2 keeps are adopted under load, as the README says, and rolled, while their hosts have the
 # troubles that hosts have. Fails when a request fails, or when a database restarts that no plan restarted.
 #
-#   kept.sh systemd|pm2 PACKAGE OLD=FILE NEW=FILE [BAD=FILE]     (versions and programs; `cargo xtask hosts` runs it)
+#   kept.sh systemd|pm2 PACKAGE OLD=FILE NEW=FILE [BAD=FILE]     (versions and programs; `cargo xtask lab` runs it)
 set -euo pipefail
 cd "$(dirname "$0")"
 . ./lab.sh
@@ -16,9 +16,12 @@ export LAB
 say() { echo; echo "== $*"; }
 fail() { echo "FAILED: $*" >&2; exit 1; }
 end() {
+    if [ $? != 0 ]; then on 1 aegis-updates status >&2 || true; fi
     kill "${ours[@]}" 2> /dev/null || true
+    set +e
     [ -n "${KEEP:-}" ] || lab_down
 }
+[ ! -e "$LAB" ] || fail "$LAB exists. Delete it, or set LAB to another directory"
 trap end EXIT
 
 pm2_on() { on "$1" pm2 "${@:2}" > /dev/null; }
@@ -94,6 +97,11 @@ roll() { # VERSION
     on 1 aegis-updates --yes roll "$1" --snapshot --soak 2s --url "http://10.91.0.254:8000/$1" --sha256 \
         "$(sha256sum "$LAB/origin/$1")" | tail -n "${2:-3}"
 }
+exits_with() { # STATUS COMMAND …
+    local status=0
+    "${@:2}" || status=$?
+    [ "$status" = "$1" ] || fail "${*:2} exited with $status, expected $1"
+}
 same() { [ "$1" = "$2" ] || fail "$3: the databases' processes were $1 and are $2"; }
 all_new() { # BEFORE AFTER WHAT
     local before after
@@ -136,7 +144,7 @@ until_so 60 is_ok
 on 1 aegis-updates status
 same "$first" "$(pids)" "adopted"
 if [ -n "${ADOPT_ONLY:-}" ]; then
-    # tests/daemons/real_aegis/packaged.rs takes over, and closes our input when it is done.
+    # tests/e2e/real_aegis/packaged.rs takes over, and closes our input when it is done.
     echo ready
     cat > /dev/null
     exit
@@ -171,7 +179,7 @@ for i in $HOSTS; do [ -n "$(on "$i" ls /var/lib/aegis/backups)" ] || fail "db$i 
 
 if [ -n "$bad" ]; then
     say "$bad never gets healthy"
-    roll "$bad" 6 || true
+    exits_with 11 roll "$bad" 6
     until_so 60 is_ok
 fi
 say "and back to $old"
@@ -185,27 +193,41 @@ cat "$LAB/load"
 [ "$status" = 0 ] || fail "requests failed"
 
 say "a hard fork: db2 loses its power after its swap, while the old database of db3 takes long to stop"
-roll_as() { # VERSION OPTION …
-    on 1 aegis-updates --yes roll "$@" --soak 1s --url "http://10.91.0.254:8000/$1" --sha256 "$(sha256sum "$LAB/origin/$1")"
+roll_as() { # FILE OPTION …
+    on 1 aegis-updates --yes roll "$new" "${@:2}" --soak 1s --url "http://10.91.0.254:8000/$1" --sha256 "$(sha256sum "$LAB/origin/$1")"
 }
 for i in $HOSTS; do
-    words='["true"]'
-    [ "$i" != 3 ] || words='["pkill", "-STOP", "-x", "aegis-server"]'
-    printf '\n[hooks.named.slow]\nbefore = %s\n' "$words" | on "$i" tee -a /etc/aegis-updates/config.toml > /dev/null
+    printf '\n[hooks.named.mark]\nbefore = ["touch", "/opt/aegis/marked"]\n' | on "$i" tee -a /etc/aegis-updates/config.toml > /dev/null
 done
 if [ "$manager" = systemd ]; then
     # It would thaw what it stops.
     on 3 sed -i '/^Restart=/a ExecStop=sh -c "until [ -e /run/go ]; do sleep 0.2; done"' /etc/systemd/system/aegis.service
     on 3 systemctl daemon-reload
+else
+    # Freeze the database at the swap, after the data checks have counted it.
+    on 3 sh -c 'until [ -e /opt/aegis/aegis-server.locked-by-aegis-updates ]; do sleep 0.02; done; pkill -STOP -x aegis-server' &
 fi
-roll_as "$new" --hard-fork --in-flight abort --hook slow --detach
+# Only the real Aegis has SQL tables, and replicates writes to them.
+tables_status=$(curl -sm 20 --noproxy '*' -o /dev/null -w '%{http_code}' http://10.91.0.2:9090/api/v1/tables)
+roll_as "$new" --hard-fork --unreachable-after 5m --in-flight abort --hook mark --detach
 only_db3() { [[ $(pids) = "none none "[0-9]* ]]; }
-until_so 60 only_db3
+until_so 120 only_db3
 lab_cut 2 && lab_boot 2 && lab_wait 2
 has_tried() { on 2 bash -c 'journalctl -u aegis; cat ~/.pm2/pm2.log; true' 2> /dev/null | grep 'Permission denied\|EACCES' | tail -n 1; }
 until_so 20 has_tried
+# `pm2 stop` waits for the database, and the stop must outlast the daemon's timeout for that command.
+[ "$manager" != pm2 ] || sleep 22
 only_db3 || fail "the new release runs beside the old one: $(pids)"
+for i in $HOSTS; do on "$i" test -e /opt/aegis/marked || fail "the hook did not run on db$i"; done
 on 3 bash -c 'touch /run/go; pkill -CONT -x aegis-server || true'
+if [ "$tables_status" = 200 ]; then
+    # The power cut killed the write listener of db2. That possible loss rolls the hard fork back.
+    exits_with 11 on 1 aegis-updates watch
+    on 1 aegis-updates status | grep 'node acknowledge-loss db2' || fail "status does not report the loss on db2"
+    on 1 aegis-updates --yes node acknowledge-loss db2
+    until_so 60 is_ok
+    roll_as "$new" --hard-fork --detach
+fi
 on 1 aegis-updates watch | tail -n 3
 on 1 aegis-updates --yes rollback | tail -n 3
 [ "$manager" != systemd ] || on 3 sed -i /^ExecStop=/d /etc/systemd/system/aegis.service
@@ -221,9 +243,12 @@ until [ -e /opt/aegis/go ]; do sleep 0.2; done
 if pgrep -x aegis-server; then exit 1; fi
 echo done > /opt/aegis/restore
 END
-    on "$i" sed -i '/^\[hooks.named.slow\]/i [hooks]\nrestore = ["/opt/restore"]' /etc/aegis-updates/config.toml
+    on "$i" sed -i '/^\[hooks.named.mark\]/i [hooks]\nrestore = ["/opt/restore"]' /etc/aegis-updates/config.toml
 done
-roll_as "$new" --irreversible --snapshot | tail -n 1
+# The same binary would be a hard fork again, which cannot be irreversible. Repeating its end changes the digest and
+# keeps the reference node's trailer.
+{ cat "${releases[$new]}"; tail -c 4096 "${releases[$new]}"; } > "$LAB/origin/rebuilt"
+roll_as rebuilt --irreversible --snapshot | tail -n 1
 on 1 aegis-updates --yes rollback --restore > /dev/null 2>&1 &
 one_restores() { for cut in $HOSTS; do on "$cut" test -e /opt/aegis/restore && return; done; }
 until_so 60 one_restores
