@@ -160,6 +160,6 @@ fn database_that_outlives_its_port_is_explained() {
         "./reference-node mint --version 1.0.0 --fault slow-stop=60000 --out /opt/aegis/aegis-server
         {UNMANAGED}; form
         exec 3<> /dev/tcp/127.0.0.1/9090; printf 'GET /health HTTP/1.1\\r\\n' >&3
-        {{ roll 1.1.0 --stop-timeout 3s --timeout 30s || true; }} | tr -s ' \\n' ' ' | grep 'closed its port.*127.0.0.1'"
+        {{ roll 1.1.0 --in-flight abort --stop-timeout 3s --timeout 30s || true; }} | tr -s ' \\n' ' ' | grep 'closed its port.*127.0.0.1'"
     ));
 }

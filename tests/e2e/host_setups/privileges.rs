@@ -5,7 +5,7 @@ use std::process::Command;
 use super::host::Host;
 
 /// Reports what it can reach. The output of a stage that succeeds is discarded, so it fails in the
-/// stage that `ENDS_IN` names.
+/// stage that `ENDS_IN` names. A rehearsal runs it from `/dev/shm`.
 const RELEASE: &str = r#"
 #include <fcntl.h>
 #include <stdio.h>
@@ -16,7 +16,7 @@ const RELEASE: &str = r#"
 static const char *yes(int result) { return result < 0 ? "denied" : "OPEN"; }
 int main(int count, char **arguments) {
     struct sockaddr_un control = { AF_UNIX, "/run/aegis-updates/control.sock" };
-    const char *stage = count == 2 ? "probe" : "rehearsal";
+    const char *stage = count == 2 ? "probe" : strstr(arguments[0], "/dev/shm/") ? "rehearsal" : "start";
     if (strcmp(stage, ENDS_IN) != 0) return 0;
     fprintf(stderr, "%s: uid=%d socket=%s key=%s store=%s\n", stage, getuid(),
         yes(connect(socket(AF_UNIX, SOCK_STREAM, 0), (struct sockaddr *)&control, sizeof control)),
@@ -36,7 +36,11 @@ fn release_reaches_neither_the_control_socket_nor_the_keys() {
         host.run(&format!("{start}; form > /dev/null"));
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("release.c"), RELEASE).unwrap();
-        for (stage, version) in [("probe", "1.2.0"), ("rehearsal", "1.3.0")] {
+        for (stage, version) in [
+            ("probe", "1.2.0"),
+            ("rehearsal", "1.3.0"),
+            ("start", "1.4.0"),
+        ] {
             let mut compiler = Command::new("cc");
             compiler.args([format!("-DENDS_IN={stage:?}")]);
             assert!(
@@ -51,10 +55,16 @@ fn release_reaches_neither_the_control_socket_nor_the_keys() {
                 &directory.path().join("a.out"),
                 &format!("/releases/{version}"),
             );
+            // The test database is rehearsed only if it has documents to count.
+            host.run(if stage == "rehearsal" {
+                "as_aegis 'mkdir /var/lib/aegis/documents; echo a > /var/lib/aegis/documents/items'"
+            } else {
+                "rm -rf /var/lib/aegis/documents"
+            });
             // Run as root, the same binary reaches all three.
             host.run(&format!(
                 r#"chmod +x /releases/{version}
-                {{ /releases/{version} --version && /releases/{version}; }} 2>&1 | tee seen; grep -q seen -e 'uid=0 socket=OPEN key=OPEN store=OPEN'
+                {{ /releases/{version} --version && (exec -a /dev/shm/release /releases/{version}) && /releases/{version}; }} 2>&1 | tee seen; grep -q seen -e 'uid=0 socket=OPEN key=OPEN store=OPEN'
                 {{ roll {version} || true; }} 2>&1 | tr -s ' \n' ' ' | grep -o '{stage}: uid=[^ ]* [^ ]* [^ ]* store=[a-zA-Z]*' | tee seen
                 grep -q "uid=$(id -u aegis) socket=denied key=denied store=denied" seen"#
             ));
