@@ -22,6 +22,7 @@ pub mod decision;
 pub mod dry_run;
 pub mod fleet;
 pub mod host_machine;
+pub mod host_model;
 pub mod journal;
 pub mod plans;
 pub mod policy;
