@@ -215,7 +215,7 @@ impl Simulation {
                 liveness: Liveness::Unreachable { age },
                 unreachable_for: age,
                 // The leader probes the database itself once the host's last sample is stale.
-                probe_result: (age > HEALTH_AGE_MAX).then_some(host.running.is_some()),
+                probe_result: (age > HEALTH_AGE_MAX).then_some(host.model.running.is_some()),
                 ..view::Host::default()
             };
         }

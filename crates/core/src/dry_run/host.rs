@@ -1,10 +1,10 @@
-//! The model of a host for the dry run, which simulates a plan without touching the cluster. It
-//! runs the real host state machine against simulated files and a simulated database.
+//! A host in the dry run, which simulates a plan without touching the cluster. It runs the real host
+//! state machine against a `HostModel`.
 //!
 //! The state machine requests *effects*, single operations such as stopping the database. The model
 //! completes each after a typical duration, unless the injected `Fault` makes it fail.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::cluster::HostMessage;
 use super::{Fault, Simulation};
@@ -12,9 +12,10 @@ use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, NodeName};
 use crate::fleet::observation::Database;
 use crate::host_machine::{
-    Action, AppliedState, BinarySource, Effect, EffectDone, EffectOutput, Failure, FailureKind,
-    HealthProbe, Host as Machine, Input, Ledger, Now, Process, advance,
+    Action, AppliedState, Effect, EffectDone, EffectOutput, Failure, FailureKind, HealthProbe,
+    Host as Machine, Input, Ledger, Now, advance,
 };
+use crate::host_model::HostModel;
 
 /// How long a database loads its data before it is healthy.
 const WARM_UP_MS: u64 = 2_000;
@@ -26,18 +27,9 @@ const UNHEALTHY_AFTER_MS: u64 = 12_000;
 pub struct Host {
     pub member: MemberId,
     pub machine: Machine,
-    /// The running binary, or `None` if the database is down.
-    pub running: Option<Digest>,
+    pub model: HostModel,
     pub ready: bool,
-    installed: Digest,
-    /// The binary that was copied beside the install path, ready to be swapped in.
-    prepared: Option<Digest>,
-    /// The staged and saved binaries.
-    files: BTreeSet<Digest>,
-    /// Counts the database's starts, and serves as its PID.
-    start_count: u32,
     started_ms: u64,
-    drained: bool,
     /// The current process is unhealthy, whichever binary it runs.
     is_unhealthy: bool,
     /// The ID, the effect and the completion time of the running effect.
@@ -57,17 +49,14 @@ impl Host {
         running_digest: Digest,
         is_unhealthy: bool,
     ) -> Self {
+        let mut model = HostModel::started(running_digest);
+        model.backups.insert(running_digest);
         Self {
             member,
             machine: Machine::new(Ledger::new(name)),
-            running: Some(running_digest),
+            model,
             ready: true,
-            installed: running_digest,
-            prepared: None,
-            files: BTreeSet::from([running_digest]),
-            start_count: 1,
             started_ms: 0,
-            drained: false,
             is_unhealthy,
             in_flight: None,
             unhealthy_since_ms: None,
@@ -79,14 +68,6 @@ impl Host {
 
     pub const fn is_unreachable(&self, now_ms: u64) -> bool {
         self.is_lost || now_ms < self.unreachable_until_ms
-    }
-
-    const fn process(&self) -> Process {
-        Process {
-            pid: self.start_count,
-            start_time: self.start_count as u64,
-            supervised: true,
-        }
     }
 }
 
@@ -141,7 +122,7 @@ impl Simulation {
             reports_healthy: is_healthy,
             has_response: false,
             process_error: None,
-            process: host.running.map(|_| host.process()),
+            process: host.model.identity(),
             database,
             detail: None,
             serves_alone: false,
@@ -199,17 +180,19 @@ impl Simulation {
     /// Returns the database's state as its host would report it.
     pub fn database(&self, host: &Host) -> Database {
         let healthy = host
+            .model
             .running
             .is_some_and(|running_digest| self.is_healthy(host, running_digest));
         let version = host
+            .model
             .running
             .and_then(|running_digest| self.versions.get(&running_digest));
         Database {
-            digest: host.running,
-            installed: Some(host.installed),
+            digest: host.model.running,
+            installed: Some(host.model.installed),
             version: version.filter(|_| healthy).cloned(),
             healthy,
-            drained: host.drained,
+            drained: host.model.drained,
         }
     }
 
@@ -229,7 +212,7 @@ impl Simulation {
         let mut others = self.plan().into_iter().flat_map(|plan| plan.nodes.keys());
         others.all(|other| {
             let host = self.hosts.get(other);
-            other == name || host.is_some_and(|host| host.running == self.target)
+            other == name || host.is_some_and(|host| host.model.running == self.target)
         })
     }
 
@@ -253,61 +236,18 @@ impl Simulation {
         let Some(host) = self.hosts.get_mut(name) else {
             return Ok(EffectOutput::Nothing);
         };
-        let permanent_failure = |detail: &str| Failure::new(FailureKind::Permanent, detail);
+        let was_down = host.model.running.is_none();
+        let output = host.model.apply(effect, now_ms)?;
         match effect {
-            Effect::WaitDrained { .. }
-            | Effect::Flush { .. }
-            | Effect::Check { .. }
-            | Effect::Data(_) => {}
-            Effect::Stage { target, .. } => drop(host.files.insert(target.digest)),
-            Effect::CheckBackup { digest, .. } if !host.files.contains(digest) => {
-                return Err(permanent_failure("the previous binary is missing"));
-            }
-            Effect::CheckBackup { .. } => {}
-            Effect::Drain { .. } => host.drained = true,
-            Effect::Undrain => host.drained = false,
-            Effect::BackUp { digest, .. } => drop(host.files.insert(*digest)),
-            Effect::Prepare { digest, from, .. } => match from {
-                BinarySource::Running => host.prepared = host.running,
-                BinarySource::Staged | BinarySource::Backup => {
-                    host.prepared = host.files.get(digest).copied();
-                }
-            },
-            Effect::RemovePrepared => host.prepared = None,
-            Effect::Swap { digest, .. } if host.installed == *digest => {}
-            Effect::Swap { not_after_ms, .. }
-                if not_after_ms.is_some_and(|limit| now_ms > limit) =>
-            {
-                return Err(Failure::new(
-                    FailureKind::LeaseExpired,
-                    "the deadline for replacing the binary has passed",
-                ));
-            }
-            Effect::Swap { digest, .. } => match host.prepared.take() {
-                Some(prepared) if prepared == *digest => host.installed = prepared,
-                _ => {
-                    return Err(permanent_failure(
-                        "no binary is staged next to the install path",
-                    ));
-                }
-            },
-            Effect::Stop { .. } => {
-                host.running = None;
-                host.is_lost = is_lost;
-            }
-            Effect::Start { digest, .. } => {
-                if host.running.is_none() {
-                    host.running = Some(host.installed);
-                    host.start_count += 1;
-                    host.started_ms = now_ms;
-                    host.is_unhealthy = fails_as_last_node && Some(host.installed) == target;
-                }
-                let (process, digest) = (host.process(), *digest);
-                return Ok(EffectOutput::Started { process, digest });
+            Effect::Stop { .. } => host.is_lost = is_lost,
+            Effect::Start { .. } if was_down => {
+                host.started_ms = now_ms;
+                host.is_unhealthy = fails_as_last_node && host.model.running == target;
             }
             Effect::AskPeers { .. } => return Ok(EffectOutput::Peers(peers)),
+            _ => {}
         }
-        Ok(EffectOutput::Nothing)
+        Ok(output)
     }
 
     /// Returns when each healthy peer last saw this node's database. The start count stands in for
@@ -315,12 +255,15 @@ impl Simulation {
     /// see the new binary.
     fn peers(&self, name: &NodeName) -> BTreeMap<String, Option<u64>> {
         let is_unseen =
-            |host: &Host| self.fault == Fault::NeverRejoins && host.running == self.target;
+            |host: &Host| self.fault == Fault::NeverRejoins && host.model.running == self.target;
         let visible_host = self.hosts.get(name).filter(|host| !is_unseen(host));
-        let starts = visible_host.map_or(0, |host| host.start_count);
+        let starts = visible_host.map_or(0, |host| host.model.pid);
         let last_seen = Some(u64::from(starts));
         let others = self.hosts.iter().filter(|(other, host)| {
-            let running_digest = host.running.filter(|_| !host.is_lost && *other != name);
+            let running_digest = host
+                .model
+                .running
+                .filter(|_| !host.is_lost && *other != name);
             running_digest.is_some_and(|running_digest| self.is_healthy(host, running_digest))
         });
         others

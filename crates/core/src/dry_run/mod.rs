@@ -265,7 +265,7 @@ impl Simulation {
 
     fn count_versions(&self) -> BTreeMap<String, usize> {
         let mut counts = BTreeMap::new();
-        let digests = self.hosts.values().filter_map(|host| host.running);
+        let digests = self.hosts.values().filter_map(|host| host.model.running);
         for digest in digests {
             let version = self.versions.get(&digest);
             let version = version.cloned().unwrap_or_else(|| digest.short());
