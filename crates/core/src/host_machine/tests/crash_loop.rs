@@ -11,7 +11,7 @@ use crate::fleet::observation::IntentResult;
 
 /// Simulates a crash that the supervisor repairs, which shows as a new PID.
 fn crash_database(harness: &mut Harness) {
-    harness.pid += 1;
+    harness.model.pid += 1;
     harness.run_for(1_000);
 }
 
@@ -45,7 +45,7 @@ fn three_crashes_fail_verification_immediately() {
     let mut harness = Harness::new();
     harness.unhealthy.insert(new().digest);
     harness.apply_intent(update());
-    while harness.running != Some(new().digest) {
+    while harness.model.running != Some(new().digest) {
         harness.run_for(250);
     }
     harness.run_for(500);
@@ -69,11 +69,11 @@ fn manager_restart_count_fails_verification() {
     let mut harness = Harness::new();
     harness.unhealthy.insert(new().digest);
     harness.apply_intent(update());
-    while harness.running != Some(new().digest) {
+    while harness.model.running != Some(new().digest) {
         harness.run_for(250);
     }
     let start_ms = harness.now.ms;
-    harness.running = None;
+    harness.model.running = None;
     // The count includes earlier crashes of the old binary.
     for restarts in 7..12 {
         harness.manager.restarts = restarts;
@@ -97,7 +97,7 @@ fn crashes_of_release_do_not_fail_rollback() {
     let mut harness = Harness::new();
     harness.unhealthy.insert(new().digest);
     harness.apply_intent(update());
-    while harness.running != Some(new().digest) {
+    while harness.model.running != Some(new().digest) {
         harness.run_for(250);
     }
     harness.run_for(500);

@@ -46,7 +46,7 @@ fn update_resumes_after_crash_at_any_effect() {
                 "the crash at {effect} should have happened"
             );
             assert_eq!(harness.start_count, 1, "{effect} {crash_point:?}");
-            assert_eq!(harness.running, Some(new().digest));
+            assert_eq!(harness.model.running, Some(new().digest));
             assert_eq!(
                 harness.notices(),
                 Vec::<&Notice>::new(),
@@ -105,7 +105,7 @@ fn rollback_resumes_after_crash() {
                 "the crash at {effect} should have happened"
             );
             assert_eq!(
-                (harness.start_count, harness.running),
+                (harness.start_count, harness.model.running),
                 (1, Some(old().digest)),
                 "{effect}"
             );
@@ -137,7 +137,7 @@ fn daemon_restart_does_not_affect_database() {
         harness.crash();
         harness.run_for(1_000);
     }
-    assert_eq!((harness.pid, harness.effects.len()), (1, 0));
+    assert_eq!((harness.model.pid, harness.effects.len()), (1, 0));
     assert_eq!(harness.notices(), Vec::<&Notice>::new());
 }
 

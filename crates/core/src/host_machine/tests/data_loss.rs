@@ -75,10 +75,10 @@ fn isolated_restore_requires_no_client_writes() {
         harness.unhealthy.insert(new().digest);
         harness.release();
         harness.contact = false;
-        harness.running = harness.running.filter(|_| !has_served);
+        harness.model.running = harness.model.running.filter(|_| !has_served);
         harness.run_for(300_000);
         let expected = if has_served { new() } else { old() };
-        assert_eq!(harness.running, Some(expected.digest), "{has_served}");
+        assert_eq!(harness.model.running, Some(expected.digest), "{has_served}");
     }
 }
 
@@ -104,7 +104,7 @@ fn only_operator_rollback_discards_writes() {
             matches!(harness.finish(), IntentResult::Failed { .. }),
             is_rejected
         );
-        assert_eq!(harness.running == Some(new().digest), is_rejected);
+        assert_eq!(harness.model.running == Some(new().digest), is_rejected);
         harness.assert_clean();
     }
 }
@@ -114,7 +114,7 @@ fn isolated_host_never_undoes_irreversible_update() {
     // In the last case, the new binary is already installed when the update starts.
     for (irreversible, installed) in [(false, old()), (true, old()), (true, new())] {
         let mut harness = Harness::new();
-        harness.installed = installed.digest;
+        harness.model.installed = installed.digest;
         harness.unhealthy.insert(new().digest);
         harness.apply_intent(Goal::Update {
             target: new(),
@@ -126,7 +126,7 @@ fn isolated_host_never_undoes_irreversible_update() {
         assert!(matches!(harness.finish(), IntentResult::Failed { .. }));
         harness.contact = false;
         harness.run_for(300_000);
-        assert_eq!(harness.installed == new().digest, irreversible);
+        assert_eq!(harness.model.installed == new().digest, irreversible);
         assert_eq!(
             harness
                 .host
@@ -136,7 +136,7 @@ fn isolated_host_never_undoes_irreversible_update() {
             !irreversible
         );
         // As a last resort, an operator installs the old binary manually.
-        (harness.installed, harness.running) = (old().digest, Some(old().digest));
+        (harness.model.installed, harness.model.running) = (old().digest, Some(old().digest));
         harness.run_for(300_000);
         assert_eq!(harness.host.ledger.last_good, Some(old()));
     }
@@ -165,10 +165,10 @@ fn crash_after_failed_rollback_does_not_discard_writes() {
         fail_at_stop(&mut harness);
         // The old binary is installed, but the new one still serves. When it crashes, starting the
         // old one would restore the data copy, so the database must stay down.
-        assert!(harness.ready && harness.installed == old().digest);
-        (harness.running, harness.contact) = (None, contact);
+        assert!(harness.ready && harness.model.installed == old().digest);
+        (harness.model.running, harness.contact) = (None, contact);
         harness.run_for(300_000);
-        assert_eq!(harness.running, None, "{contact}");
+        assert_eq!(harness.model.running, None, "{contact}");
     }
 }
 
@@ -178,7 +178,7 @@ fn crash_after_failed_rollback_does_not_discard_writes() {
 fn data_copy_is_never_attributed_to_target() {
     for (previous_binary, expected_copies) in [(new(), vec![]), (old(), vec![old().digest])] {
         let mut harness = Harness::new();
-        (harness.running, harness.installed) = (None, previous_binary.digest);
+        (harness.model.running, harness.model.installed) = (None, previous_binary.digest);
         harness.apply_intent(Goal::Update {
             target: new(),
             rollback_target: new(),
@@ -207,7 +207,7 @@ fn ignored_stop_does_not_undo_irreversible_update() {
     fail_at_stop(&mut harness);
     // The old process finally exits, and the new binary comes up unhealthy on an isolated host.
     harness.unhealthy.insert(new().digest);
-    (harness.running, harness.contact) = (Some(new().digest), false);
+    (harness.model.running, harness.contact) = (Some(new().digest), false);
     harness.run_for(300_000);
-    assert_eq!(harness.installed, new().digest);
+    assert_eq!(harness.model.installed, new().digest);
 }

@@ -17,7 +17,7 @@ fn drained() -> Harness {
     while !harness.entered_steps().contains(&Step::Drained) {
         harness.run_for(250);
     }
-    assert!(harness.drained && !harness.ready);
+    assert!(harness.model.drained && !harness.ready);
     harness
 }
 
@@ -25,7 +25,7 @@ fn drained() -> Harness {
 fn drain_expires_without_restart() {
     let mut harness = drained();
     harness.run_for(3_600_000);
-    assert!(harness.drained && !harness.ready && harness.applied.result.is_none());
+    assert!(harness.model.drained && !harness.ready && harness.applied.result.is_none());
     // The cluster reports that the drain's duration has elapsed.
     harness.applied.drain_over = true;
     assert_eq!(harness.finish(), IntentResult::Undrained);
@@ -42,7 +42,7 @@ fn drain_expires_without_restart() {
 fn drain_survives_reboot_and_quorum_loss() {
     let mut harness = drained();
     // The database stops, the host loses contact with the cluster, and then it reboots.
-    harness.running = None;
+    harness.model.running = None;
     harness.contact = false;
     harness.run_for(60_000);
     harness.now.boot = Digest::of(b"the next boot");
@@ -54,7 +54,7 @@ fn drain_survives_reboot_and_quorum_loss() {
         "only the operator may start a drained database"
     );
     // The operator starts the database, with a new PID. The node stays drained.
-    (harness.running, harness.pid) = (Some(old().digest), 7);
+    (harness.model.running, harness.model.pid) = (Some(old().digest), 7);
     harness.run_for(60_000);
     assert!(!harness.ready);
     harness.contact = true;
@@ -77,7 +77,7 @@ fn drain_survives_reboot_and_quorum_loss() {
 #[test]
 fn drain_of_stopped_database_disables_readiness() {
     let mut harness = Harness::new();
-    harness.running = None;
+    harness.model.running = None;
     harness.apply_intent(Goal::Drain);
     while !harness.entered_steps().contains(&Step::Drained) {
         harness.run_for(250);

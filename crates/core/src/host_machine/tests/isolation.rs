@@ -60,7 +60,7 @@ fn isolation_after_commit_point_finishes_update() {
     harness.contact = false;
     harness.run_for(30_000);
     assert_eq!(
-        (harness.start_count, harness.running),
+        (harness.start_count, harness.model.running),
         (1, Some(new().digest))
     );
     harness.assert_clean();
@@ -79,7 +79,7 @@ fn isolated_host_restores_rollback_target_once() {
     harness.contact = false;
     harness.run_for(60_000);
     assert_eq!(
-        (harness.start_count, harness.running),
+        (harness.start_count, harness.model.running),
         (2, Some(old().digest))
     );
     // The restored binary fails too, but the host does not try again.
@@ -115,7 +115,7 @@ fn recovery_before_swap_cancels_restore() {
     harness.heals_at = Some("prepare");
     harness.run_for(60_000);
     assert_eq!(
-        (harness.start_count, harness.running),
+        (harness.start_count, harness.model.running),
         (1, Some(new().digest))
     );
 }
@@ -125,10 +125,10 @@ fn isolated_host_starts_stopped_database() {
     let mut harness = Harness::new();
     harness.contact = false;
     harness.run_for(15_000);
-    harness.running = None;
+    harness.model.running = None;
     harness.run_for(1_000);
     assert_eq!(
-        (harness.start_count, harness.running),
+        (harness.start_count, harness.model.running),
         (1, Some(old().digest))
     );
     harness.contact = true;
@@ -143,7 +143,7 @@ fn isolated_host_starts_stopped_database() {
 #[test]
 fn connected_host_does_not_start_stopped_database() {
     let mut harness = Harness::new();
-    harness.running = None;
+    harness.model.running = None;
     harness.run_for(60_000);
     assert_eq!(harness.start_count, 0);
 }
@@ -153,8 +153,8 @@ fn isolated_host_never_starts_unknown_binary() {
     let mut harness = Harness::new();
     harness.contact = false;
     harness.run_for(15_000);
-    harness.installed = Digest::of(b"unknown binary");
-    harness.running = None;
+    harness.model.installed = Digest::of(b"unknown binary");
+    harness.model.running = None;
     harness.run_for(60_000);
     assert!(harness.effects.is_empty());
 }
@@ -163,7 +163,7 @@ fn isolated_host_never_starts_unknown_binary() {
 fn only_external_changes_are_reported_once() {
     let mut harness = Harness::new();
     // A replaced file is reported once.
-    harness.installed = Digest::of(b"unknown binary");
+    harness.model.installed = Digest::of(b"unknown binary");
     harness.run_for(5_000);
     assert!(matches!(
         harness.notices().as_slice(),
@@ -171,7 +171,7 @@ fn only_external_changes_are_reported_once() {
     ));
     // A new PID is an external change only if the built-in supervisor does not manage the process.
     let mut harness = Harness::new();
-    harness.pid = 77;
+    harness.model.pid = 77;
     harness.run_for(5_000);
     assert_eq!(
         harness.notices(),
@@ -179,12 +179,12 @@ fn only_external_changes_are_reported_once() {
         "a restart by the built-in supervisor is not an external change"
     );
     harness.supervised = false;
-    harness.pid = 78;
+    harness.model.pid = 78;
     harness.run_for(5_000);
     assert_eq!(harness.notices().len(), 1);
     // The supervisor starts only the installed binary, so any other is an external change.
     let mut harness = Harness::new();
-    harness.running = Some(Digest::of(b"unknown binary"));
+    harness.model.running = Some(Digest::of(b"unknown binary"));
     harness.run_for(5_000);
     assert_eq!(harness.notices().len(), 1);
     let process = |pid| Process {
@@ -214,7 +214,7 @@ fn isolation_returns_unready_node_to_rotation() {
         harness.run_for(250);
     }
     assert!(
-        !harness.drained,
+        !harness.model.drained,
         "the adapter drains only after the grace period"
     );
     // A new update supersedes the first and gets no permit. The host then loses contact.
@@ -251,7 +251,7 @@ fn isolated_restore_waits_for_plan_timeouts() {
     harness.contact = false;
     harness.run_for(12_000);
     harness.unhealthy.insert(new().digest);
-    (harness.running, harness.effects) = (None, Vec::new());
+    (harness.model.running, harness.effects) = (None, Vec::new());
     harness.run_for(250);
     assert_eq!(harness.effects, ["start"]);
     let Some(IsolatedRecovery::Started { at_ms }) = harness.host.ledger.recovery else {
@@ -266,7 +266,7 @@ fn isolated_restore_waits_for_plan_timeouts() {
     harness.send(Input::HealthProbe(harness.probe()));
     harness.run_for(1_000);
     assert_eq!(harness.effects, [&["start"], &RESTORE[..]].concat());
-    assert_eq!(harness.running, Some(old().digest));
+    assert_eq!(harness.model.running, Some(old().digest));
 }
 
 #[test]
@@ -274,14 +274,15 @@ fn isolated_host_starts_previously_run_binaries() {
     for (previous_binary, installed) in [(new(), new()), (new(), old())] {
         let mut harness = Harness::new();
         harness.unhealthy.insert(new().digest);
-        (harness.running, harness.installed) = (Some(previous_binary.digest), installed.digest);
+        (harness.model.running, harness.model.installed) =
+            (Some(previous_binary.digest), installed.digest);
         harness.contact = false;
         harness.run_for(15_000);
         assert_eq!(harness.host.ledger.last_good, Some(old()));
-        harness.running = None;
+        harness.model.running = None;
         harness.run_for(1_000);
         assert_eq!(
-            (harness.start_count, harness.running),
+            (harness.start_count, harness.model.running),
             (1, Some(installed.digest))
         );
     }
@@ -294,7 +295,7 @@ fn unhealthy_external_binary_is_replaced_by_last_good() {
     harness.run_for(2_000);
     let packaged = binary("2.0.0").digest;
     harness.unhealthy.insert(packaged);
-    (harness.running, harness.installed) = (Some(packaged), packaged);
+    (harness.model.running, harness.model.installed) = (Some(packaged), packaged);
     let deadlines = Deadlines::default();
     harness.run_for(deadlines.start.0 + deadlines.verify.0 - 2_000);
     assert_eq!(
@@ -304,7 +305,7 @@ fn unhealthy_external_binary_is_replaced_by_last_good() {
     );
     harness.run_for(5_000);
     assert_eq!(harness.effects, RESTORE);
-    assert_eq!(harness.running, Some(old().digest));
+    assert_eq!(harness.model.running, Some(old().digest));
     let notices = harness.notices();
     assert!(
         matches!(&notices[..], [.., Notice::ExternalChange { detail }] if detail.contains("restored the last good binary")),
@@ -317,7 +318,7 @@ fn unhealthy_external_binary_is_replaced_by_last_good() {
         harness.run_for(2_000);
         harness.unhealthy.extend(accepted.then_some(packaged));
         harness.applied.accepted = accepted.then_some(packaged);
-        (harness.running, harness.installed) = (Some(packaged), packaged);
+        (harness.model.running, harness.model.installed) = (Some(packaged), packaged);
         harness.run_for(deadlines.start.0 + deadlines.verify.0 + 5_000);
         assert_eq!(harness.effects, Vec::<&str>::new());
     }
@@ -341,7 +342,7 @@ fn recovery_after_swap_undoes_restore() {
     );
     assert!(!harness.effects.contains(&"stop"));
     assert_eq!(
-        (harness.running, harness.installed),
+        (harness.model.running, harness.model.installed),
         (Some(new().digest), new().digest)
     );
 }
@@ -374,7 +375,7 @@ fn flapping_database_is_swapped_only_once() {
     harness.unhealthy.insert(new().digest);
     harness.run_for(75_000);
     assert_eq!(
-        harness.running,
+        harness.model.running,
         Some(old().digest),
         "a database that stays unhealthy should be restored"
     );
@@ -388,13 +389,13 @@ fn isolated_restore_resumes_when_its_data_checks_can_run() {
         harness.finish();
         harness.contact = false;
         harness.unhealthy.insert(new().digest);
-        harness.running = None;
+        harness.model.running = None;
         harness.failures = vec![("protect_data", Failure::new(kind, "no room")); 1_000];
         let deadlines = Harness::deadlines();
         harness.run_for(deadlines.start.0 + deadlines.verify.0 + 60_000);
-        assert_eq!(harness.installed, new().digest);
+        assert_eq!(harness.model.installed, new().digest);
         harness.failures.clear();
         harness.run_for(6_000);
-        assert_eq!(harness.running, Some(old().digest));
+        assert_eq!(harness.model.running, Some(old().digest));
     }
 }

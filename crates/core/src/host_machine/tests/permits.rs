@@ -135,7 +135,7 @@ fn revert_before_commit_point_returns_node_to_rotation() {
     while !harness.entered_steps().contains(&Step::Swapping) {
         harness.run_for(250);
     }
-    assert!(harness.prepared.is_some() && harness.drained && !harness.ready);
+    assert!(harness.model.prepared.is_some() && harness.model.drained && !harness.ready);
     harness.apply_intent(Goal::Revert);
     assert_eq!(harness.finish(), IntentResult::Reverted);
     assert!(!harness.passed_commit_point());
@@ -160,7 +160,7 @@ fn only_rollback_supersedes_committed_work() {
     harness.apply_intent(rollback(true));
     let rejoin = Rejoin::SelfCheck;
     assert_eq!(harness.finish(), IntentResult::RolledBack { rejoin });
-    assert_eq!(harness.running, Some(old().digest));
+    assert_eq!(harness.model.running, Some(old().digest));
     harness.assert_clean();
 }
 
@@ -209,7 +209,7 @@ fn cleanup_removes_file_left_by_revert() {
         IntentResult::GrantReturned { .. }
     ));
     assert!(
-        harness.prepared.is_some(),
+        harness.model.prepared.is_some(),
         "the result should be reported before the file is removed"
     );
     harness.run_for(5_000);
@@ -238,14 +238,17 @@ fn released_slot_ends_work_without_answer() {
 fn marked_rollback_skips_recovered_node() {
     let mut harness = Harness::new();
     // Set up an unhealthy node on the new binary, for the second case below.
-    (harness.running, harness.installed) = (Some(new().digest), new().digest);
+    (harness.model.running, harness.model.installed) = (Some(new().digest), new().digest);
     harness.crash();
     harness.run_for(1_000);
     harness.unhealthy.insert(new().digest);
     harness.run_for(1_000);
     // The node recovers before it is drained.
     let mut recovered_early = Harness::new();
-    (recovered_early.running, recovered_early.installed) = (Some(new().digest), new().digest);
+    (
+        recovered_early.model.running,
+        recovered_early.model.installed,
+    ) = (Some(new().digest), new().digest);
     recovered_early.crash();
     recovered_early.run_for(1_000);
     recovered_early.apply_intent(rollback(true));
@@ -267,7 +270,7 @@ fn marked_rollback_skips_recovered_node() {
 #[test]
 fn recovery_between_swap_and_stop_keeps_binary() {
     let mut harness = Harness::new();
-    (harness.running, harness.installed) = (Some(new().digest), new().digest);
+    (harness.model.running, harness.model.installed) = (Some(new().digest), new().digest);
     harness.unhealthy.insert(new().digest);
     harness.crash();
     harness.run_for(1_000);
@@ -275,7 +278,7 @@ fn recovery_between_swap_and_stop_keeps_binary() {
     harness.apply_intent(rollback(true));
     assert_eq!(harness.finish(), IntentResult::Recovered);
     assert_eq!(
-        (harness.start_count, harness.running),
+        (harness.start_count, harness.model.running),
         (0, Some(new().digest))
     );
     assert!(
@@ -289,7 +292,7 @@ fn recovery_between_swap_and_stop_keeps_binary() {
 #[test]
 fn relapse_during_revert_reports_returned() {
     let mut harness = Harness::new();
-    (harness.running, harness.installed) = (Some(new().digest), new().digest);
+    (harness.model.running, harness.model.installed) = (Some(new().digest), new().digest);
     harness.unhealthy.insert(new().digest);
     harness.crash();
     harness.run_for(1_000);
@@ -301,7 +304,7 @@ fn relapse_during_revert_reports_returned() {
     harness.unhealthy.clear();
     harness.hold("remove_prepared");
     harness.allowed_permits.insert(PermitKind::Restart);
-    while harness.prepared.is_some() && !harness.effects.contains(&"remove_prepared") {
+    while harness.model.prepared.is_some() && !harness.effects.contains(&"remove_prepared") {
         harness.run_for(250);
     }
     harness.unhealthy.insert(new().digest);
@@ -317,25 +320,25 @@ fn relapse_during_revert_reports_returned() {
 #[test]
 fn stopped_database_is_not_drained_or_flushed() {
     let mut harness = Harness::new();
-    harness.running = None;
-    harness.installed = new().digest;
+    harness.model.running = None;
+    harness.model.installed = new().digest;
     harness.crash();
     harness.apply_intent(rollback(true));
     assert!(matches!(harness.finish(), IntentResult::RolledBack { .. }));
     assert_eq!(harness.effects, ["prepare", "swap", "stop", "start"]);
-    assert_eq!(harness.running, Some(old().digest));
+    assert_eq!(harness.model.running, Some(old().digest));
 }
 
 #[test]
 fn process_started_after_last_probe_is_stopped() {
     let mut harness = Harness::new();
-    harness.running = None;
+    harness.model.running = None;
     harness.crash();
     harness.revives_before = Some("swap");
     harness.apply_intent(update());
     assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
     assert_eq!(
-        (harness.start_count, harness.running),
+        (harness.start_count, harness.model.running),
         (1, Some(new().digest))
     );
     harness.assert_clean();

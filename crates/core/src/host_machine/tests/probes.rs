@@ -138,11 +138,11 @@ fn unready_node_is_reported_as_drained() {
         harness.run_for(250);
     }
     assert!(
-        !harness.drained,
+        !harness.model.drained,
         "the adapter drains only after the grace period"
     );
     // An external change triggers a report, which includes the database's state.
-    harness.installed = Digest::of(b"unknown binary");
+    harness.model.installed = Digest::of(b"unknown binary");
     harness.send(Input::HealthProbe(harness.probe()));
     let reported = harness.host.ledger.outbox.last().expect("a notice");
     let is_external_change =
@@ -165,7 +165,7 @@ fn own_start_is_not_an_external_change() {
     harness.supervised = false;
     harness.contact = false;
     harness.run_for(15_000);
-    harness.running = None;
+    harness.model.running = None;
     harness.crash_at = Some(("start", CrashPoint::After));
     harness.run_for(1_000);
     assert_eq!((harness.start_count, harness.crash_at), (1, None));

@@ -95,7 +95,7 @@ fn inject_fault(harness: &mut Harness, rng: &mut SeededRng) {
         10 => harness.freeze_ms_before = Some((rng.choose(&EFFECTS), 20_000)),
         11 => harness.unseen_by_peers = !harness.unseen_by_peers,
         12 => harness.applied.is_plan_active = !harness.applied.is_plan_active,
-        13 => harness.running = None,
+        13 => harness.model.running = None,
         _ => {
             let is_unhealthy = rng.below(2) == 0;
             let goals = [update(), rollback(is_unhealthy), stage(None), Goal::Revert];
@@ -117,11 +117,11 @@ fn recover(harness: &mut Harness, seed: u64) {
     for _ in 0..10 {
         harness.run_for(1_000);
         // The argument of `rollback` states whether the leader sees the node as unhealthy.
-        let healthy = harness.running.is_some();
+        let healthy = harness.model.running.is_some();
         harness.apply_intent(rollback(!healthy));
         if matches!(harness.finish(), IntentResult::RolledBack { .. }) {
             harness.run_for(20_000);
-            assert_eq!(harness.running, Some(old().digest), "seed {seed}");
+            assert_eq!(harness.model.running, Some(old().digest), "seed {seed}");
             assert!(harness.host.ledger.outbox.is_empty(), "seed {seed}");
             harness.assert_clean();
             return;

@@ -39,12 +39,12 @@ fn old_process_health_does_not_verify_new_process() {
 #[test]
 fn installed_target_skips_prepare_and_swap() {
     let mut harness = Harness::new();
-    harness.installed = new().digest;
+    harness.model.installed = new().digest;
     harness.apply_intent(update());
     assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
     assert!(!harness.effects.contains(&"prepare") && !harness.effects.contains(&"swap"));
     assert_eq!(
-        (harness.start_count, harness.running),
+        (harness.start_count, harness.model.running),
         (1, Some(new().digest))
     );
     harness.assert_clean();
@@ -54,7 +54,7 @@ fn installed_target_skips_prepare_and_swap() {
 fn external_change_before_swap_fails_without_restart() {
     let mut harness = Harness::new();
     // The target is already installed, so the host prepares no file to swap in.
-    harness.installed = new().digest;
+    harness.model.installed = new().digest;
     harness.allowed_permits.remove(&PermitKind::Restart);
     harness.failures = vec![("swap", Failure::new(FailureKind::Permanent, "not prepared"))];
     harness.apply_intent(update());
@@ -62,7 +62,7 @@ fn external_change_before_swap_fails_without_restart() {
         harness.run_for(250);
     }
     // The old binary is reinstalled externally while the host waits for its permit.
-    harness.installed = old().digest;
+    harness.model.installed = old().digest;
     harness.run_for(250);
     harness.allowed_permits.insert(PermitKind::Restart);
     let answer = harness.finish();
@@ -72,7 +72,7 @@ fn external_change_before_swap_fails_without_restart() {
         "{answer:?}"
     );
     assert!(!harness.effects.contains(&"stop"));
-    assert_eq!(harness.running, Some(old().digest));
+    assert_eq!(harness.model.running, Some(old().digest));
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn crash_during_stop_does_not_stop_new_process() {
             harness.run_for(250);
         }
         // While the daemon was down, the old process exited and the supervisor started another.
-        (harness.running, harness.pid) = (Some(replacement.digest), 2);
+        (harness.model.running, harness.model.pid) = (Some(replacement.digest), 2);
         harness.crash();
         assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
         assert_eq!(
@@ -102,7 +102,7 @@ fn crash_during_stop_does_not_stop_new_process() {
             "{}",
             replacement.version
         );
-        assert_eq!(harness.running, Some(new().digest));
+        assert_eq!(harness.model.running, Some(new().digest));
         harness.assert_clean();
     }
 }

@@ -30,7 +30,7 @@ fn count(harness: &Harness, name: &str) -> usize {
 /// into the resulting revert.
 fn recovered_after_swap(failures: Vec<(&'static str, Failure)>) -> Harness {
     let mut harness = Harness::new();
-    (harness.running, harness.installed) = (Some(new().digest), new().digest);
+    (harness.model.running, harness.model.installed) = (Some(new().digest), new().digest);
     harness.unhealthy.insert(new().digest);
     harness.crash();
     harness.run_for(1_000);
@@ -47,7 +47,7 @@ fn recovered_after_swap(failures: Vec<(&'static str, Failure)>) -> Harness {
     harness.release();
     assert_eq!(harness.finish(), IntentResult::Recovered);
     assert_eq!(
-        (harness.start_count, harness.running),
+        (harness.start_count, harness.model.running),
         (0, Some(new().digest))
     );
     harness
@@ -68,7 +68,7 @@ fn failing_undrain_does_not_block_answer() {
     assert!(
         matches!(harness.finish(), IntentResult::Failed { .. }) && !harness.passed_commit_point()
     );
-    assert!(harness.drained && harness.ready);
+    assert!(harness.model.drained && harness.ready);
     harness.run_for(2_000);
     assert_eq!(count(&harness, "undrain"), 5);
     harness.assert_clean();
@@ -87,7 +87,7 @@ fn failed_prepare_skips_swap_and_start() {
             "undrain"
         ]
     );
-    assert!(harness.ready && !harness.drained && harness.prepared.is_none());
+    assert!(harness.ready && !harness.model.drained && harness.model.prepared.is_none());
 }
 
 #[test]

@@ -43,7 +43,7 @@ fn stale_ledger_stops_nothing_before_log_catch_up() {
     harness.contact = true;
     harness.run_for(5_000);
     assert_eq!(
-        (harness.start_count, harness.running),
+        (harness.start_count, harness.model.running),
         (1, Some(new().digest))
     );
 }

@@ -92,10 +92,10 @@ fn permit_timeout_reports_its_own_rejection_reason() {
 fn rollback_of_ended_plan_runs_only_if_down() {
     for is_down in [false, true] {
         let mut harness = Harness::new();
-        (harness.running, harness.installed) = (Some(new().digest), new().digest);
+        (harness.model.running, harness.model.installed) = (Some(new().digest), new().digest);
         harness.crash();
         harness.run_for(1_000);
-        harness.running = harness.running.filter(|_| !is_down);
+        harness.model.running = harness.model.running.filter(|_| !is_down);
         harness.applied.is_plan_active = false;
         // The argument states whether the leader sees the node as unhealthy.
         harness.apply_intent(rollback(is_down));

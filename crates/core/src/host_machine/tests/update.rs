@@ -36,7 +36,7 @@ fn update_runs_every_step_once() {
     assert_eq!(harness.finish(), IntentResult::Updated { rejoin: peers });
     assert_eq!(harness.entered_steps(), Step::GRANTED_STEPS);
     assert_eq!(
-        (harness.start_count, harness.running),
+        (harness.start_count, harness.model.running),
         (1, Some(new().digest))
     );
     assert!(harness.passed_commit_point());
@@ -70,7 +70,7 @@ fn update_runs_every_step_once() {
 fn backup_saves_rollback_target_not_running_binary() {
     let mut harness = Harness::new();
     let hotfix = binary("1.0.1").digest;
-    (harness.running, harness.installed) = (Some(hotfix), hotfix);
+    (harness.model.running, harness.model.installed) = (Some(hotfix), hotfix);
     harness.apply_intent(update());
     harness.finish();
     assert_eq!(harness.backed_up, Some(old().digest));
@@ -180,7 +180,7 @@ fn staging_reports_rollback_target() {
 #[test]
 fn staging_skips_node_already_on_target() {
     let mut harness = Harness::new();
-    (harness.running, harness.installed) = (Some(new().digest), new().digest);
+    (harness.model.running, harness.model.installed) = (Some(new().digest), new().digest);
     harness.crash();
     harness.apply_intent(stage(None));
     assert_eq!(harness.finish(), IntentResult::AlreadyOnTarget);
@@ -215,7 +215,7 @@ fn staging_retries_only_transient_errors() {
 #[test]
 fn drift_is_refused_at_staging() {
     let mut harness = Harness::new();
-    harness.installed = new().digest;
+    harness.model.installed = new().digest;
     harness.run_for(500);
     harness.apply_intent(stage(None));
     let answer = harness.finish();
@@ -248,7 +248,7 @@ fn failure_before_commit_point_reverts_node() {
         assert!(is_failure_at(step, class)(&answer), "{effect}: {answer:?}");
         assert!(!harness.passed_commit_point(), "{effect}");
         assert_eq!(
-            (harness.start_count, harness.running),
+            (harness.start_count, harness.model.running),
             (0, Some(old().digest))
         );
         harness.assert_clean();
@@ -276,7 +276,7 @@ fn failure_after_commit_point_waits_for_rollback() {
         let answer = harness.finish();
         assert!(is_failure_at(step, class)(&answer), "{effect}: {answer:?}");
         assert!(harness.passed_commit_point(), "{effect}");
-        harness.apply_intent(rollback(harness.running.is_none()));
+        harness.apply_intent(rollback(harness.model.running.is_none()));
         assert_eq!(
             harness.finish(),
             IntentResult::RolledBack {
@@ -284,7 +284,7 @@ fn failure_after_commit_point_waits_for_rollback() {
             },
             "{effect}"
         );
-        assert_eq!(harness.running, Some(old().digest), "{effect}");
+        assert_eq!(harness.model.running, Some(old().digest), "{effect}");
         harness.assert_clean();
     }
 }
@@ -322,7 +322,7 @@ fn unhealthy_binary_fails_verification_and_rolls_back() {
     harness.apply_intent(rollback(true));
     assert!(matches!(harness.finish(), IntentResult::RolledBack { .. }));
     assert_eq!(
-        (harness.start_count, harness.running),
+        (harness.start_count, harness.model.running),
         (2, Some(old().digest))
     );
     harness.assert_clean();
@@ -455,7 +455,7 @@ fn process_manager_problems_fail_staging() {
         (masked, Some(old().digest), "the unit is masked"),
     ] {
         let mut harness = Harness::new();
-        (harness.manager, harness.running) = (status, running);
+        (harness.manager, harness.model.running) = (status, running);
         harness.run_for(1_000);
         harness.apply_intent(stage(Some("https://origin/new")));
         let answer = harness.finish();
@@ -518,7 +518,7 @@ fn unverified_binary_is_startable_but_not_good() {
     harness.failures = vec![("drain", Failure::new(FailureKind::Permanent, "no"))];
     harness.apply_intent(update());
     assert!(matches!(harness.finish(), IntentResult::Failed { .. }));
-    (harness.running, harness.installed) = (Some(new().digest), new().digest);
+    (harness.model.running, harness.model.installed) = (Some(new().digest), new().digest);
     harness.run_for(1_000);
     assert_eq!(good(&harness), Some(new()));
 }
@@ -539,7 +539,8 @@ fn drain_failures_are_ignored_if_unhealthy_or_rolling_back() {
             "{effect}"
         );
         let mut rolling_back = failing_at(effect);
-        (rolling_back.running, rolling_back.installed) = (Some(new().digest), new().digest);
+        (rolling_back.model.running, rolling_back.model.installed) =
+            (Some(new().digest), new().digest);
         rolling_back.apply_intent(rollback(false));
         assert!(
             matches!(rolling_back.finish(), IntentResult::RolledBack { .. }),
@@ -548,7 +549,7 @@ fn drain_failures_are_ignored_if_unhealthy_or_rolling_back() {
     }
     // A failed stop is ignored if the database is already down, and fails the update otherwise.
     let mut down = failing_at("stop");
-    down.running = None;
+    down.model.running = None;
     down.apply_intent(update());
     assert!(matches!(down.finish(), IntentResult::Updated { .. }));
     let mut up = failing_at("stop");

@@ -1,99 +1,82 @@
-//! Simulates the operations that the host state machine requests (*effects*), such as a drain or a
-//! stop, on the test harness's model host. It also asserts their preconditions.
+//! Runs effects on the harness's `HostModel`, records them and asserts their preconditions.
 
 use super::Harness;
-use crate::host_machine::{
-    DataEffect, DataOutcome, Effect, EffectOutput, Failure, FailureKind, Protection,
-};
+use crate::host_machine::{DataEffect, DataOutcome, Effect, EffectOutput, Failure, Protection};
 
 impl Harness {
     pub(super) fn apply_effect(&mut self, effect: Effect) -> Result<EffectOutput, Failure> {
+        self.assert_preconditions(&effect);
+        let was_down = self.model.running.is_none();
+        let mut output = self.model.apply(&effect, self.now.ms)?;
+        if let EffectOutput::Started { process, .. } = &mut output {
+            process.supervised = self.supervised;
+        }
         match effect {
-            Effect::Drain { .. } => {
-                assert!(
-                    !self.ready,
-                    "the node must not be ready when the drain starts"
-                );
-                self.drained = true;
-            }
-            Effect::Undrain => self.drained = false,
-            // Preparing copies the binary next to the install path and verifies it.
-            Effect::Prepare { digest, .. } => {
-                self.prepared = Some(digest);
-                self.verified = true;
-            }
-            Effect::RemovePrepared => self.prepared = None,
-            // The swap renames the prepared file into place. `not_after_ms` is when the leader's
-            // permission for it expires.
-            Effect::Swap {
-                digest,
-                not_after_ms,
-                ..
-            } => {
-                if not_after_ms.is_some_and(|end| self.now.ms > end) {
-                    return Err(Failure::new(FailureKind::LeaseExpired, "the lease expired"));
-                }
-                if self.installed != digest {
-                    assert_eq!(
-                        self.prepared,
-                        Some(digest),
-                        "the binary must be prepared before the swap"
-                    );
-                    let has_lease = not_after_ms.is_some();
-                    assert!(
-                        self.verified || !has_lease,
-                        "the binary must be verified before the permit's lease starts"
-                    );
-                }
-                self.installed = digest;
-                self.prepared = None;
-            }
-            Effect::Stop { stays_down, .. } => {
-                self.stays_down = stays_down;
-                self.running = None;
-                // A drain does not outlive the process.
-                self.drained = false;
-            }
+            Effect::Stage { .. } | Effect::CheckBackup { .. } => self.is_prepared_early = true,
+            Effect::Prepare { .. } => self.is_prepared_early = false,
+            Effect::BackUp { digest, .. } => self.backed_up = Some(digest),
+            Effect::Stop { stays_down, .. } => self.stays_down = stays_down,
             Effect::Start {
-                digest,
                 copy,
-                launch_config: config,
+                launch_config,
                 ..
             } => {
-                self.launch_config = Some(config);
-                // The stop must keep the database down exactly if a data copy follows.
-                assert_eq!(copy.is_some(), std::mem::take(&mut self.stays_down));
+                self.launch_config = Some(launch_config);
+                self.stays_down = false;
                 self.data_copies.extend(copy.map(|copy| copy.binary));
-                if self.running.is_none() {
-                    self.pid += 1;
-                    self.start_count += 1;
-                    self.running = Some(self.installed);
-                }
-                assert_eq!(
-                    self.running,
-                    Some(digest),
-                    "the started binary must match the requested digest"
-                );
-                let process = self.probe().process.expect("a running process");
-                return Ok(EffectOutput::Started { process, digest });
+                self.start_count += u32::from(was_down);
             }
-            Effect::AskPeers { .. } => return Ok(EffectOutput::Peers(self.peers.clone())),
+            Effect::AskPeers { .. } => output = EffectOutput::Peers(self.peers.clone()),
             Effect::Data(DataEffect::Protect(_)) => {
                 let protection = Protection {
                     comparison_due: true,
                     stays_down: false,
                     holds_writes: true,
                 };
-                return Ok(EffectOutput::Data(DataOutcome {
+                output = EffectOutput::Data(DataOutcome {
                     protection,
                     ..DataOutcome::default()
-                }));
+                });
             }
-            Effect::Data(_) => {}
-            Effect::Stage { .. } | Effect::CheckBackup { .. } | Effect::Check { .. } => {}
-            Effect::WaitDrained { .. } | Effect::Flush { .. } => {}
-            Effect::BackUp { digest, .. } => self.backed_up = Some(digest),
+            _ => {}
         }
-        Ok(EffectOutput::Nothing)
+        Ok(output)
+    }
+
+    fn assert_preconditions(&self, effect: &Effect) {
+        let model = &self.model;
+        match effect {
+            Effect::Drain { .. } => assert!(
+                !self.ready,
+                "the node must not be ready when the drain starts"
+            ),
+            Effect::Swap {
+                digest,
+                not_after_ms,
+                ..
+            } if model.installed != *digest
+                && not_after_ms.is_none_or(|end| self.now.ms <= end) =>
+            {
+                assert_eq!(
+                    model.prepared,
+                    Some(*digest),
+                    "the binary must be prepared before the swap"
+                );
+                assert!(
+                    model.verified || not_after_ms.is_none(),
+                    "the binary must be verified before the permit's lease starts"
+                );
+            }
+            Effect::Start { digest, copy, .. } => {
+                // The stop must keep the database down exactly if a data copy follows.
+                assert_eq!(copy.is_some(), self.stays_down);
+                assert_eq!(
+                    model.running.unwrap_or(model.installed),
+                    *digest,
+                    "the started binary must match the requested digest"
+                );
+            }
+            _ => {}
+        }
     }
 }

@@ -21,9 +21,10 @@ use crate::fleet::observation::{Database, IntentResult, Notice, Observation, Rep
 use crate::fleet::view::Replication;
 use crate::host_machine::ledger::EffectOwner;
 use crate::host_machine::{
-    Action, AppliedState, Effect, EffectDone, EffectOutput, Failure, HealthProbe, Host, Input,
-    LaunchConfig, Ledger, ManagerStatus, Now, Process, advance,
+    Action, AppliedState, Effect, EffectDone, Failure, HealthProbe, Host, Input, LaunchConfig,
+    Ledger, ManagerStatus, Now, Process, advance,
 };
+use crate::host_model::HostModel;
 use crate::plans::deadlines::Deadlines;
 use crate::plans::progress::Step;
 use crate::plans::spec::Binary;
@@ -98,26 +99,19 @@ pub struct Harness {
     pub allowed_permits: BTreeSet<PermitKind>,
     /// Requests for this kind of permit get no response.
     pub ignored_permit: Option<PermitKind>,
-    /// The binary of the running process, or `None` if the database is down.
-    pub running: Option<Digest>,
+    pub model: HostModel,
     /// The database can serve clients before its peers have seen it rejoin.
     pub serves_alone: bool,
     pub replication: Option<Replication>,
     /// How long each probe waits for the database.
     pub response_ms: u64,
     pub manager: ManagerStatus,
-    /// The binary at the install path.
-    pub installed: Digest,
-    /// The file beside the install path.
-    pub prepared: Option<Digest>,
-    /// The current daemon process has verified the prepared file.
-    verified: bool,
-    pub pid: u32,
+    /// Staging wrote the prepared file, which stays for the update that follows.
+    is_prepared_early: bool,
     /// Binaries that are unhealthy when they run.
     pub unhealthy: BTreeSet<Digest>,
     /// Whether load balancers may send clients to the node.
     pub ready: bool,
-    pub drained: bool,
     /// When each peer database last saw this node, or `None` if it does not list the node.
     pub peers: BTreeMap<String, Option<u64>>,
     /// Peers no longer see this node.
@@ -166,6 +160,9 @@ impl Harness {
     /// Creates a host whose database is healthy on the old binary.
     pub fn new() -> Self {
         let ledger = Ledger::new("node-1".parse().expect("a valid node name"));
+        let mut model = HostModel::started(old().digest);
+        // Both binaries are stored, so that a test can skip staging.
+        model.backups.extend([old().digest, new().digest]);
         let mut harness = Self {
             host: Host::new(ledger.clone()),
             disk: ledger,
@@ -190,18 +187,14 @@ impl Harness {
             contact: true,
             allowed_permits: BTreeSet::from([PermitKind::Drain, PermitKind::Restart]),
             ignored_permit: None,
-            running: Some(old().digest),
+            model,
             serves_alone: false,
             replication: None,
             response_ms: 0,
             manager: ManagerStatus::default(),
-            installed: old().digest,
-            prepared: None,
-            verified: false,
-            pid: 1,
+            is_prepared_early: false,
             unhealthy: BTreeSet::new(),
             ready: true,
-            drained: false,
             peers: BTreeMap::from([("node-2".to_owned(), Some(0))]),
             unseen_by_peers: false,
             failures: Vec::new(),
@@ -271,7 +264,7 @@ impl Harness {
 
     /// Returns what a health probe of the model database shows now.
     pub fn probe(&self) -> HealthProbe {
-        let digest = self.running;
+        let digest = self.model.running;
         let healthy = digest.is_some_and(|digest| !self.unhealthy.contains(&digest));
         let version = [old(), new()]
             .into_iter()
@@ -281,19 +274,18 @@ impl Harness {
             at_ms: self.now.ms - self.response_ms,
             database: Database {
                 digest,
-                installed: Some(self.installed),
+                installed: Some(self.model.installed),
                 version: version.filter(|_| healthy),
                 healthy,
-                drained: self.drained,
+                drained: self.model.drained,
             },
             waited_ms: self.response_ms,
             reports_healthy: healthy,
             has_response: false,
             process_error: None,
-            process: digest.map(|_| Process {
-                pid: self.pid,
-                start_time: u64::from(self.pid),
+            process: self.model.identity().map(|process| Process {
                 supervised: self.supervised,
+                ..process
             }),
             detail: None,
             serves_alone: self.serves_alone,
@@ -308,7 +300,7 @@ impl Harness {
             self.now.ms += 250;
             // Each peer's `last_seen` time advances while it can see the database.
             for last_seen in self.peers.values_mut().flatten() {
-                *last_seen += u64::from(self.running.is_some() && !self.unseen_by_peers);
+                *last_seen += u64::from(self.model.running.is_some() && !self.unseen_by_peers);
             }
             if self.contact {
                 let at_ms = self.now.ms;
@@ -344,7 +336,7 @@ impl Harness {
     pub fn crash(&mut self) {
         let text = serde_json::to_string(&self.disk).expect("the ledger should serialize");
         self.host = Host::new(serde_json::from_str(&text).expect("the ledger should deserialize"));
-        self.verified = false;
+        self.model.restart_daemon();
         self.send(Input::Restarted);
     }
 
@@ -433,14 +425,14 @@ impl Harness {
 
     /// Runs an effect, with any injected fault. Returns false if the daemon crashed.
     fn execute(&mut self, id: u64, effect: Effect) -> bool {
-        // Saving the running binary is background cleanup, so it is recorded separately and never
-        // fails.
+        // Saving the running binary is background cleanup, so it is recorded separately and gets no
+        // injected faults.
         if let Effect::BackUp { digest, .. } = effect
             && let Some(running_effect) = &self.host.ledger.in_flight
             && running_effect.owner == EffectOwner::Cleanup
         {
             self.saved_binaries.push(digest);
-            let result = Ok(EffectOutput::Nothing);
+            let result = self.model.apply(&effect, self.now.ms);
             self.send(Input::EffectDone(EffectDone { id, result }));
             return true;
         }
@@ -464,7 +456,7 @@ impl Harness {
             self.unhealthy.clear();
         }
         if self.revives_before.take_if(|at| *at == name).is_some() {
-            self.running.get_or_insert(self.installed);
+            self.model.running.get_or_insert(self.model.installed);
         }
         // Run the effect, unless a failure is queued for it.
         let failure_index = self.failures.iter().position(|(at, _)| *at == name);
@@ -513,13 +505,16 @@ impl Harness {
         notices.collect()
     }
 
-    /// Asserts that the node is in rotation, runs the installed binary and has no prepared file.
+    /// Asserts that the node is in rotation, runs the installed binary and has no leftover file.
     pub fn assert_clean(&self) {
-        assert_eq!(self.prepared, None);
+        assert_eq!(
+            self.model.prepared.filter(|_| !self.is_prepared_early),
+            None
+        );
         assert!(
-            self.ready && !self.drained,
+            self.ready && !self.model.drained,
             "the node should be in rotation"
         );
-        assert_eq!(self.running, Some(self.installed));
+        assert_eq!(self.model.running, Some(self.model.installed));
     }
 }
