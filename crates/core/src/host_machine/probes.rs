@@ -204,6 +204,13 @@ pub(super) fn record_effect_result(
     completed_effect: &Effect,
     result: &Result<EffectOutput, Failure>,
 ) {
+    // These effects can replace or remove the prepared file, even if they fail.
+    if matches!(
+        completed_effect,
+        Effect::Stage { .. } | Effect::CheckBackup { .. } | Effect::Prepare { .. }
+    ) {
+        context.memory.verified_binary = None;
+    }
     let output = match (result, completed_effect) {
         (Ok(output), _) => output,
         (Err(failure), Effect::Data(DataEffect::Compare)) => {

@@ -7,8 +7,9 @@
 //! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
 //! `finish` runs until it reports a result. `rollback(true)` is the rollback of an unhealthy node.
 
-use super::harness::{Harness, new, rollback, update};
+use super::harness::{Harness, binary, new, rollback, update};
 use crate::base::limits::RECONNECT_GRACE;
+use crate::fleet::intent::Goal;
 use crate::fleet::observation::IntentResult;
 use crate::host_machine::{Failure, FailureKind, Input};
 
@@ -137,4 +138,24 @@ fn recovered_node_waits_for_rollback_before_serving() {
     assert!(harness.effects.contains(&"undrain"));
     harness.run_for(250);
     harness.assert_clean();
+}
+
+#[test]
+fn binary_is_prepared_again_after_staging_replaces_it() {
+    let mut harness = Harness::new();
+    harness.failures = transient_failures("remove_prepared", 1_000);
+    harness.apply_intent(update());
+    while harness.model.prepared.is_none() {
+        harness.run_for(250);
+    }
+    harness.apply_intent(Goal::Stage {
+        target: binary("1.2.0"),
+        url: Some("http://origin/db".to_owned()),
+        allow_drift: false,
+        back_up_data: false,
+    });
+    assert_eq!(harness.finish(), IntentResult::Staged);
+    assert_eq!(harness.model.prepared, Some(binary("1.2.0").digest));
+    harness.apply_intent(update());
+    assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
 }
