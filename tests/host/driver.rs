@@ -13,9 +13,8 @@ use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::fleet::intent::Goal;
 use aegis_updates_core::fleet::observation::{Database, IntentResult};
 use aegis_updates_core::fleet::view::Sample;
-use aegis_updates_core::host_machine::{
-    Effect, EffectOutput, Failure, HealthProbe, Host, Ledger, Process,
-};
+use aegis_updates_core::host_machine::{Effect, EffectOutput, Failure, HealthProbe, Host, Ledger};
+use aegis_updates_core::host_model::HostModel;
 use aegis_updates_core::plans::spec::Binary;
 use aegis_updates_host::adapter;
 use aegis_updates_host::agent::driver::Driver;
@@ -50,15 +49,12 @@ struct Inner {
     persisted_ledger: Ledger,
     /// Writing the ledger fails with a full disk when it would record this action.
     disk_full_at: Option<&'static str>,
-    /// The digest of the running binary, or `None` if no process is found.
-    running: Option<Digest>,
+    host: HostModel,
     /// The database passes its own health check.
     passes_health_check: bool,
     /// The database listens on a different port than the daemon is configured to probe.
     wrong_port: bool,
     probe_count: u32,
-    installed: Digest,
-    pid: u32,
     /// The names of the actions that were started, in order.
     effects: Vec<&'static str>,
     violations: Vec<String>,
@@ -73,19 +69,18 @@ fn binary(version: &str) -> Binary {
 
 impl ModelHost {
     fn new() -> Arc<Self> {
-        let old = binary("1.0.0").digest;
+        let mut host = HostModel::started(binary("1.0.0").digest);
+        host.staged.insert(binary("1.1.0").digest);
         Arc::new(Self {
             cluster: Arc::new(FakeCluster::new()),
             switch: ReadinessSwitch::new(State::Ready, "as before"),
             inner: Mutex::new(Inner {
                 persisted_ledger: Ledger::new("n1".parse().unwrap()),
                 disk_full_at: None,
-                running: Some(old),
+                host,
                 passes_health_check: true,
                 wrong_port: false,
                 probe_count: 0,
-                installed: old,
-                pid: 1,
                 effects: Vec::new(),
                 violations: Vec::new(),
             }),
@@ -136,32 +131,6 @@ impl Inner {
             ));
         }
     }
-
-    fn apply_effect(&mut self, effect: &Effect) -> EffectOutput {
-        match effect {
-            Effect::Swap { digest, .. } => self.installed = *digest,
-            Effect::Stop { .. } => self.running = None,
-            Effect::Start { digest, .. } => {
-                self.running = Some(self.installed);
-                self.pid += 1;
-                let process = self.process();
-                return EffectOutput::Started {
-                    process,
-                    digest: *digest,
-                };
-            }
-            _ => {}
-        }
-        EffectOutput::Nothing
-    }
-
-    fn process(&self) -> Process {
-        Process {
-            pid: self.pid,
-            start_time: u64::from(self.pid),
-            supervised: true,
-        }
-    }
 }
 
 impl HostEffects for ModelHost {
@@ -193,7 +162,7 @@ impl HostEffects for ModelHost {
             sleep(5 * WRITE_DELAY).await;
             let mut inner = self.inner();
             inner.check_in_ledger(effect, "at the end of");
-            Ok(inner.apply_effect(effect))
+            inner.host.apply(effect, boot_clock::now_ms())
         })
     }
 
@@ -203,12 +172,12 @@ impl HostEffects for ModelHost {
         let known = [binary("1.0.0"), binary("1.1.0")];
         let running_binary = known
             .into_iter()
-            .find(|known| Some(known.digest) == inner.running);
+            .find(|known| Some(known.digest) == inner.host.running);
         let probe = HealthProbe {
             at_ms: boot_clock::now_ms(),
             database: Database {
-                digest: inner.running,
-                installed: Some(inner.installed),
+                digest: inner.host.running,
+                installed: Some(inner.host.installed),
                 healthy: running_binary.is_some(),
                 version: running_binary.map(|running_binary| running_binary.version),
                 drained,
@@ -219,7 +188,7 @@ impl HostEffects for ModelHost {
             process_error: inner
                 .wrong_port
                 .then(|| "its process listens on port 1".to_owned()),
-            process: inner.running.map(|_| inner.process()),
+            process: inner.host.identity(),
             detail: None,
             serves_alone: false,
             replication: None,
@@ -321,7 +290,7 @@ async fn wrong_probe_port_does_not_drain_database() {
 #[tokio::test]
 async fn responding_database_stays_ready_without_visible_process() {
     let model = ModelHost::new();
-    model.inner().running = None;
+    model.inner().host.running = None;
     let (_stop, stopped) = watch::channel(false);
     tokio::spawn({
         let model = model.clone();
