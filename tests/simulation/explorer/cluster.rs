@@ -247,21 +247,25 @@ impl Model {
                 let fingerprint_digest = Digest::of(format!("{:?}", node.machine).as_bytes());
                 Rc::new((node.machine.clone(), fingerprint_digest))
             });
-            let files = [
-                Some(cached.1),
-                Some(node.installed),
-                node.prepared,
-                node.staged,
-                node.backup,
-                node.running,
-            ];
-            let flags = [node.ready, node.drained, node.down_by_plan];
+            let model = &node.model;
+            // A file that the ledger does not record is prepared again before any swap. The model's
+            // other flags follow from these values, because this plan never locks a binary.
+            let prepared = node.machine.ledger.prepared.and(model.prepared);
+            let files = (
+                cached.1,
+                model.installed,
+                prepared,
+                &model.staged,
+                &model.backups,
+                model.running,
+            );
+            let flags = [node.ready, model.drained, node.down_by_plan];
             text.push_str(&node.applied.digest);
             // Writing to a string does not fail.
             let _ = write!(
                 text,
                 "{files:?}{flags:?}{}{:?}{:?}",
-                node.start_count, node.lagging_since, node.in_flight
+                model.pid, node.lagging_since, node.in_flight
             );
         }
         let _ = write!(

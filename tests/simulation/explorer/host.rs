@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::fleet::observation::{Database, Report};
 use aegis_updates_core::host_machine::{
-    Action, AppliedState, BinarySource, Effect, EffectDone, EffectOutput, Failure, FailureKind,
-    HealthProbe, Host as Machine, Input, Now, Process, advance,
+    Action, AppliedState, Effect, EffectDone, EffectOutput, Failure, HealthProbe, Host as Machine,
+    Input, Now, advance,
 };
 
 use super::model::{HOSTS, Message, Model, PLAN, name, new_binary};
@@ -47,7 +47,7 @@ impl Model {
             reports_healthy: true,
             has_response: false,
             process_error: None,
-            process: self.hosts[index].running.map(|_| self.process(index)),
+            process: self.hosts[index].model.identity(),
             detail: None,
             serves_alone: index == 0,
             replication: None,
@@ -138,7 +138,7 @@ impl Model {
     /// by the plan.
     fn set_ready(&mut self, index: usize, ready: bool) {
         let host = &mut self.hosts[index];
-        let was_serving = host.ready && !host.drained;
+        let was_serving = host.ready && !host.model.drained;
         host.ready = ready;
         if was_serving && !ready && self.is_healthy(index) {
             self.hosts[index].down_by_plan = true;
@@ -148,13 +148,13 @@ impl Model {
 
     fn clear_down_if_serving(&mut self, index: usize) {
         let host = &self.hosts[index];
-        if host.ready && !host.drained && self.is_healthy(index) {
+        if host.ready && !host.model.drained && self.is_healthy(index) {
             self.hosts[index].down_by_plan = false;
         }
     }
 
     pub fn is_healthy(&self, index: usize) -> bool {
-        let running_digest = self.hosts[index].running;
+        let running_digest = self.hosts[index].model.running;
         running_digest.is_some()
             && !(self.setup.bad_host == Some(index) && running_digest == Some(new_binary()))
     }
@@ -170,24 +170,16 @@ impl Model {
         };
         let healthy = self.is_healthy(index);
         Database {
-            digest: host.running,
-            installed: Some(host.installed),
+            digest: host.model.running,
+            installed: Some(host.model.installed),
             version: host
+                .model
                 .running
                 .filter(|_| healthy)
                 .map(version)
                 .map(str::to_owned),
             healthy,
-            drained: host.drained,
-        }
-    }
-
-    fn process(&self, index: usize) -> Process {
-        let start_count = self.hosts[index].start_count;
-        Process {
-            pid: start_count,
-            start_time: u64::from(start_count),
-            supervised: true,
+            drained: host.model.drained,
         }
     }
 
@@ -209,82 +201,14 @@ impl Model {
         index: usize,
         host_effect: &Effect,
     ) -> Result<EffectOutput, Failure> {
-        let (last_seen, now_ms, process) =
-            (self.peer_reports(index), self.now_ms, self.process(index));
-        let healthy = self.is_healthy(index);
-        let host = &mut self.hosts[index];
-        let mut succeeded = true;
-        let mut output = EffectOutput::Nothing;
-        match host_effect {
-            Effect::WaitDrained { .. } | Effect::Flush { .. } => {}
-            Effect::Stage { target, .. } => host.staged = Some(target.digest),
-            Effect::CheckBackup { digest, .. } => succeeded = host.backup == Some(*digest),
-            Effect::Drain { .. } => host.drained = true,
-            Effect::Undrain => host.drained = false,
-            Effect::BackUp { digest, .. } => {
-                host.backup = host.backup.or(host
-                    .running
-                    .filter(|running_digest| running_digest == digest));
-                succeeded = host.backup == Some(*digest);
-            }
-            Effect::Prepare { digest, from, .. } => {
-                let source_binary = match from {
-                    BinarySource::Staged => host.staged,
-                    BinarySource::Backup => host.backup,
-                    BinarySource::Running => host.running,
-                };
-                host.prepared = source_binary.filter(|source_binary| source_binary == digest);
-                succeeded = host.prepared.is_some();
-            }
-            Effect::RemovePrepared => host.prepared = None,
-            Effect::Swap { digest, .. } if host.installed == *digest => {}
-            Effect::Swap { not_after_ms, .. }
-                if not_after_ms.is_some_and(|limit| now_ms > limit) =>
-            {
-                return Err(Failure::new(
-                    FailureKind::LeaseExpired,
-                    "the permit expired before the swap",
-                ));
-            }
-            Effect::Swap { digest, .. } => {
-                succeeded = host
-                    .prepared
-                    .take_if(|prepared_digest| prepared_digest == digest)
-                    .is_some();
-                if succeeded {
-                    host.installed = *digest;
-                }
-            }
-            Effect::Stop { .. } => {
-                host.down_by_plan |= healthy;
-                host.running = None;
-            }
-            Effect::Start { digest, .. } => {
-                if host.running.is_none() {
-                    host.running = Some(host.installed);
-                    host.start_count += 1;
-                }
-                succeeded = host.running == Some(*digest);
-                let start_count = host.start_count;
-                let process = Process {
-                    pid: start_count,
-                    start_time: u64::from(start_count),
-                    ..process
-                };
-                let digest = *digest;
-                output = EffectOutput::Started { process, digest };
-            }
-            Effect::Check { .. } | Effect::Data(_) => {}
-            Effect::AskPeers { .. } => output = EffectOutput::Peers(last_seen),
+        if matches!(host_effect, Effect::Stop { .. }) && self.is_healthy(index) {
+            self.hosts[index].down_by_plan = true;
         }
+        let result = self.hosts[index].model.apply(host_effect, self.now_ms);
         self.clear_down_if_serving(index);
-        if succeeded {
-            Ok(output)
-        } else {
-            Err(Failure::new(
-                FailureKind::Permanent,
-                "the expected binary is missing",
-            ))
+        match result? {
+            EffectOutput::Peers(_) => Ok(EffectOutput::Peers(self.peer_reports(index))),
+            output => Ok(output),
         }
     }
 
@@ -292,7 +216,7 @@ impl Model {
     /// It only has to increase with each start.
     fn peer_reports(&self, index: usize) -> BTreeMap<String, Option<u64>> {
         let host = &self.hosts[index];
-        let last_seen = u64::from(host.start_count) * 2 + u64::from(host.running.is_some());
+        let last_seen = u64::from(host.model.pid) * 2 + u64::from(host.model.running.is_some());
         (0..HOSTS)
             .filter(|other| *other != index && self.is_healthy(*other))
             .map(|other| (name(other).to_string(), Some(last_seen)))

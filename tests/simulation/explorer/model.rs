@@ -14,6 +14,7 @@ use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
 use aegis_updates_core::fleet::intent::Permit;
 use aegis_updates_core::fleet::observation::Observation;
 use aegis_updates_core::host_machine::{Effect, Host as Machine, Ledger};
+use aegis_updates_core::host_model::HostModel;
 use aegis_updates_core::plans::deadlines::Deadlines;
 use aegis_updates_core::plans::spec::{Release, Spec};
 use aegis_updates_core::plans::strategy::{OnNodeFailure, Strategy};
@@ -48,20 +49,8 @@ pub struct CommittedState {
 #[derive(Debug, Clone)]
 pub struct ModelHost {
     pub machine: Machine,
-    /// The binary at the install path.
-    pub installed: Digest,
-    /// The copy that is ready to be swapped into the install path.
-    pub prepared: Option<Digest>,
-    /// The downloaded release.
-    pub staged: Option<Digest>,
-    /// The saved previous binary.
-    pub backup: Option<Digest>,
-    /// The binary that the database process runs, or `None` if it is stopped.
-    pub running: Option<Digest>,
-    /// How often the database has started. It also serves as the process ID.
-    pub start_count: u32,
+    pub model: HostModel,
     pub ready: bool,
-    pub drained: bool,
     /// The running effect (an operation on the host), with its ID.
     pub in_flight: Option<(u64, Effect)>,
     /// The daemon took the database out of rotation while it was serving.
@@ -140,14 +129,8 @@ impl Model {
         });
         let new_host = |number: usize| ModelHost {
             machine: Machine::new(Ledger::new(name(number))),
-            installed: old_binary(),
-            prepared: None,
-            staged: None,
-            backup: None,
-            running: Some(old_binary()),
-            start_count: 1,
+            model: HostModel::started(old_binary()),
             ready: true,
-            drained: false,
             in_flight: None,
             down_by_plan: false,
             applied: Rc::clone(&empty_state),

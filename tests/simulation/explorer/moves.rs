@@ -324,7 +324,7 @@ impl Model {
             let host = &self.hosts[*index];
             let node = self.committed.state.nodes.get(&name(*index));
             let holds_slot = node.is_some_and(|node| node.slot.is_some());
-            self.is_healthy(*index) && (!host.ready || host.drained || holds_slot)
+            self.is_healthy(*index) && (!host.ready || host.model.drained || holds_slot)
         };
         has_ended && !(0..HOSTS).any(|index| out_of_rotation(&index))
     }
