@@ -67,13 +67,13 @@ fn update_to(release: &str) -> DataTask {
 /// Runs every step up to the comparison.
 fn restart(host: &mut ModelHost<'_>, task: &DataTask) {
     complete(procedure::protect(host, task)).unwrap();
-    let mut process = host.host.process.take().unwrap();
+    let mut process = host.host.model.running.take().unwrap();
     complete(procedure::before_start(host, task.target, None)).unwrap();
     host.host
         .data
         .start(task.target, host.config.conduct_of(task.target));
     process.digest = task.target;
-    host.host.process = Some(process);
+    host.host.model.running = Some(process);
 }
 
 fn verify(host: &mut ModelHost<'_>) -> Result<Vec<Finding>, Hold> {
@@ -133,7 +133,7 @@ fn restore_that_would_restore_nothing_is_refused() {
         with_host(DataConfig::default(), |host| {
             let task = restore_after_update(host, model);
             // A running model database is always countable.
-            host.host.process = None;
+            host.host.model.running = None;
             host.host.data.records.is_uncountable = is_uncountable;
             let hold = complete(procedure::rehearse(host, &task)).unwrap_err();
             assert!(matches!(hold, Hold::NothingToRestore { .. }), "{hold}");

@@ -96,7 +96,7 @@ pub fn follow_suggestions(world: &mut World, mut first: Option<String>) -> Resul
             .find(|command| !transcript.contains(*command));
         let Some(suggestion) = first.take().or(untried.or(commands.first()).cloned()) else {
             // The advice for a database that keeps crashing appears only while it is down.
-            let mut processes = world.members.iter().flat_map(|it| &it.host.process);
+            let mut processes = world.members.iter().flat_map(|it| &it.host.model.running);
             let will_crash =
                 processes.any(|it| it.dies_at_ms().is_some()) && world.now < deadline_ms;
             if will_crash || world.now < world.config.faults_end_ms + LATE_SAMPLE_MS {
@@ -195,7 +195,7 @@ fn remaining_problem(world: &World) -> Option<String> {
         if node.slot.is_some() {
             return Some(format!("{name} holds a slot"));
         }
-        versions.extend(member.host.process.as_ref().map(|process| process.digest));
+        versions.extend(member.host.model.running_digest());
     }
     (versions.len() > 1).then(|| "the nodes run different versions".to_owned())
 }

@@ -85,7 +85,7 @@ fn roll_until(count: usize, quorum: QuorumConfig) -> World {
 
 fn updated_count(world: &World) -> usize {
     let release = world.config.releases[0].sha256;
-    let processes = world.members.iter().flat_map(|it| &it.host.process);
+    let processes = world.members.iter().flat_map(|it| &it.host.model.running);
     processes
         .filter(|it| it.digest == release && it.responds(world.now))
         .count()
@@ -198,7 +198,8 @@ fn member_that_is_down_is_not_rolled_back_after_the_version_has_risen() {
     // The version rises just after the rollback has started, while one member hangs.
     world.members[1]
         .host
-        .process
+        .model
+        .running
         .as_mut()
         .unwrap()
         .unhealthy_until_ms = u64::MAX;

@@ -12,7 +12,7 @@ fn with_release(conduct: Conduct) -> DataConfig {
 }
 
 fn running(host: &ModelHost<'_>) -> Digest {
-    host.host.process.as_ref().unwrap().digest
+    host.host.model.running.as_ref().unwrap().digest
 }
 
 fn put(host: &mut ModelHost<'_>, model: &'static str, key: u64) {

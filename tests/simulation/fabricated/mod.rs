@@ -410,7 +410,7 @@ fn i11_catches_endless_plan_and_node_left_drained() {
     plan.status = Status::Completed;
     world.run_until(2_000, |_| false);
     for member in &mut world.members {
-        (member.host.ready, member.host.drained) = (true, false);
+        (member.host.ready, member.host.model.drained) = (true, false);
     }
     assert_eq!(
         world
@@ -419,7 +419,7 @@ fn i11_catches_endless_plan_and_node_left_drained() {
             .find_map(|member| convergence::describe_out_of_rotation(member, world.now)),
         None
     );
-    world.members[2].host.drained = true;
+    world.members[2].host.model.drained = true;
     assert!(convergence::describe_out_of_rotation(&world.members[2], world.now).is_some());
     // `true`: every host was available.
     assert!(

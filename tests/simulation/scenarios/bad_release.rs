@@ -34,8 +34,8 @@ fn rollback_all_restores_failed_and_updated_nodes() {
         assert_plan_ends(&mut world, &Status::RolledBack);
         for member in &world.members {
             assert_eq!(
-                member.host.installed,
-                Some(world.config.initial_binary),
+                member.host.model.installed,
+                world.config.initial_binary,
                 "{bad_behaviour:?}\n{}",
                 diagnostics(&world)
             );

@@ -58,7 +58,7 @@ fn nodes_on_old_release(world: &World) -> usize {
     let processes = world
         .members
         .iter()
-        .filter_map(|it| it.host.process.as_ref());
+        .filter_map(|it| it.host.model.running.as_ref());
     processes
         .filter(|it| it.digest == world.config.initial_binary)
         .count()

@@ -53,7 +53,7 @@ fn outage_beyond_grace_rolls_back_all_nodes() {
     assert_plan_ends(&mut world, &Status::RolledBack);
     let old = world.config.initial_binary;
     for member in &world.members {
-        assert_eq!(member.host.installed, Some(old), "{}", diagnostics(&world));
+        assert_eq!(member.host.model.installed, old, "{}", diagnostics(&world));
     }
 }
 
@@ -228,7 +228,7 @@ fn database_loss_counts_from_last_healthy_probe() {
     );
     for member in unreachable {
         let until_ms = world.now + world.config.grace_ms - 2_000;
-        let process = world.member_mut(member).host.process.as_mut();
+        let process = world.member_mut(member).host.model.running.as_mut();
         process.expect("the database is running").unhealthy_until_ms = until_ms;
     }
     assert!(

@@ -18,12 +18,12 @@ fn reboot_does_not_start_new_binary_early() {
         let mut config = fixed_config(3);
         config.strategy.hard_fork = hard_fork;
         config.releases[0].back_up_data = !hard_fork;
-        let new_digest = Some(config.releases[0].sha256);
+        let new_digest = config.releases[0].sha256;
         let mut world = form_cluster(1, config);
         let find_swapped_member = |world: &World| {
             let mut members = world.members.iter();
             members
-                .find(|member| member.host.installed == new_digest)
+                .find(|member| member.host.model.installed == new_digest)
                 .map(|member| member.id)
         };
         assert!(world.run_until(PLAN_TIMEOUT_MS, |world| {
@@ -33,7 +33,7 @@ fn reboot_does_not_start_new_binary_early() {
         world.power_off(id, world.now + 1);
         assert!(world.run_until(PLAN_TIMEOUT_MS, |world| world.member(id).has_power()));
         assert!(
-            world.member(id).host.process.is_none(),
+            world.member(id).host.model.running.is_none(),
             "{}",
             diagnostics(&world)
         );

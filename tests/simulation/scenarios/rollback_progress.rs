@@ -68,7 +68,7 @@ fn wait_until(
 }
 
 fn make_unhealthy(world: &mut World, id: MemberId, until_ms: u64) {
-    let process = world.member_mut(id).host.process.as_mut();
+    let process = world.member_mut(id).host.model.running.as_mut();
     process.expect("the database is running").unhealthy_until_ms = until_ms;
 }
 

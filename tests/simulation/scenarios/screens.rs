@@ -202,7 +202,7 @@ fn rolling() -> World {
 fn with_unhealthy_database() -> World {
     let mut world = completed();
     let until = world.now + 600_000;
-    let process = &mut world.members[1].host.process;
+    let process = &mut world.members[1].host.model.running;
     process
         .as_mut()
         .expect("the database is running")

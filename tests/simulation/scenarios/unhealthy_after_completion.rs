@@ -22,7 +22,7 @@ fn rollback_does_not_wait_for_unhealthy_databases() {
     let faults_end_ms = world.config.faults_end_ms;
     world.run_until(PLAN_TIMEOUT_MS, |world| world.now > faults_end_ms);
     for member in [MemberId(2), MemberId(3)] {
-        let process = world.member_mut(member).host.process.as_mut();
+        let process = world.member_mut(member).host.model.running.as_mut();
         process.expect("the database is running").unhealthy_until_ms = u64::MAX;
     }
     world.run_until(10_000, |_| false);
@@ -37,8 +37,8 @@ fn rollback_does_not_wait_for_unhealthy_databases() {
     let status = rollback_status(&world.oracle.state);
     assert_eq!(status, Some(Status::Completed), "{}", diagnostics(&world));
     for member in &world.members {
-        let old = Some(world.config.initial_binary);
-        assert_eq!(member.host.installed, old, "{}", diagnostics(&world));
+        let old = world.config.initial_binary;
+        assert_eq!(member.host.model.installed, old, "{}", diagnostics(&world));
         assert!(member.host.is_healthy(world.now), "{}", diagnostics(&world));
     }
 }

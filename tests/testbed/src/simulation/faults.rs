@@ -160,7 +160,8 @@ impl World {
                 if let Some(run) = self
                     .member(victim)
                     .host
-                    .process
+                    .model
+                    .running
                     .as_ref()
                     .map(|process| process.run)
                 {
@@ -271,7 +272,7 @@ impl World {
     }
 
     fn make_unhealthy(&mut self, id: MemberId, until_ms: u64) {
-        if let Some(process) = &mut self.member_mut(id).host.process {
+        if let Some(process) = &mut self.member_mut(id).host.model.running {
             process.unhealthy_until_ms = until_ms;
         }
     }
@@ -375,7 +376,7 @@ impl World {
             self.origin_down_until_ms,
         ) = (0, 0, 0);
         for id in self.member_ids() {
-            if let Some(process) = &mut self.member_mut(id).host.process {
+            if let Some(process) = &mut self.member_mut(id).host.model.running {
                 process.unhealthy_until_ms = 0;
             }
             self.member_mut(id).lags_until_ms = 0;
@@ -414,11 +415,9 @@ impl World {
         member.crash_restarts = 0;
         // At boot the supervisor needs no permission from the leader. It starts the installed
         // binary if the host's ledger (its durable progress record) allows that binary.
-        let allowed = member
-            .host
-            .installed
-            .is_some_and(|file| member.agent.disk.startable_binaries().contains(&file));
-        member.host.supervised = allowed;
+        let startable = member.agent.disk.startable_binaries();
+        let allowed = startable.contains(&member.host.model.installed);
+        member.host.model.supervised = allowed;
         if allowed {
             self.start_database(id);
         }

@@ -113,7 +113,7 @@ impl ModelHost<'_> {
         let is_direct = !self.host.serves(self.now_ms);
         let is_reachable =
             !is_direct || self.config.has_direct_clients && self.host.is_healthy(self.now_ms);
-        let Some(process) = self.host.process.as_ref().filter(|_| is_reachable) else {
+        let Some(process) = self.host.model.running.as_ref().filter(|_| is_reachable) else {
             return;
         };
         let data = &mut self.host.data;
@@ -172,7 +172,7 @@ impl ModelHost<'_> {
     fn count_once(&mut self) -> Result<Reading, Unknown> {
         self.operate()?;
         let (data, detail) = (&self.host.data, String::new());
-        match &self.host.process {
+        match &self.host.model.running {
             None => Err(Unknown::NoResponse { detail }),
             Some(_) if self.now_ms < data.stalled_until_ms => Err(Unknown::NoResponse { detail }),
             Some(process) if !process.is_healthy(self.now_ms) => Err(Unknown::Unhealthy { detail }),
@@ -207,8 +207,8 @@ impl DataHost for ModelHost<'_> {
 
     async fn process(&mut self) -> Result<Process, Unknown> {
         self.operate()?;
-        let installed = self.host.installed;
-        let process = self.host.process.as_ref();
+        let installed = Some(self.host.model.installed);
+        let process = self.host.model.running.as_ref();
         Ok(process.map_or(Process::Stopped { installed }, |it| {
             Process::Running(it.digest)
         }))
@@ -247,7 +247,7 @@ impl DataHost for ModelHost<'_> {
             started_unix_ms: data.started_at,
         };
         Ok(MemoryState {
-            run: self.host.process.is_some().then_some(run),
+            run: self.host.model.running.is_some().then_some(run),
             written_unix_ms: data.vault_written_at,
         })
     }
@@ -412,9 +412,9 @@ impl DataHost for ModelHost<'_> {
         models: Option<&BTreeSet<String>>,
     ) -> Result<(), Unknown> {
         self.allocate()?;
-        self.host.locked = true;
+        self.host.model.locked = true;
         let copy = self.copy(copy)?.clone();
-        let is_running = self.host.process.is_some();
+        let is_running = self.host.model.running.is_some();
         self.host.data.promises.begin_restore(is_running);
         let is_selected = |model: &&str| models.is_none_or(|models| models.contains(*model));
         for model in STORED_MODELS.into_iter().filter(is_selected) {

@@ -59,13 +59,15 @@ pub fn describe_out_of_rotation(member: &Member, now_ms: u64) -> Option<String> 
         work.is_some_and(|work| work.intent.hard_fork && work.past_commit_point);
     // The data rules check that the data is really missing.
     let lacks_data = !host.data.records.status().missing.is_empty();
-    let out_of_rotation = (host.drained || !host.ready) && !failed_in_hard_fork && !lacks_data;
+    let out_of_rotation =
+        (host.model.drained || !host.ready) && !failed_in_hard_fork && !lacks_data;
     // A flapping database gets no traffic until it has been healthy for a while.
-    let flaps = host.process.as_ref().is_some_and(Process::flaps) || member.crash_restarts > 1;
+    let flaps =
+        host.model.running.as_ref().is_some_and(Process::flaps) || member.crash_restarts > 1;
     (out_of_rotation && host.is_healthy(now_ms) && !flaps).then(|| {
         format!(
             "{} is left drained={} ready={}",
-            member.name, host.drained, host.ready
+            member.name, host.model.drained, host.ready
         )
     })
 }

@@ -84,10 +84,10 @@ pub fn check_hosts(world: &mut World, ended: PlanId) {
             if has_unreported_recovery(&member.agent.disk) {
                 return None;
             }
-            let process = member.host.process.as_ref();
+            let process = member.host.model.running.as_ref();
             let target = plan.target_of(name)?;
             let host_binary = HostBinary {
-                installed: member.host.installed,
+                installed: Some(member.host.model.installed),
                 reported_version: process.map(super::super::world::host::Process::reported_version),
             };
             check_node(

@@ -18,8 +18,7 @@ use aegis_updates_core::fleet::observation::{Database, Observation};
 use aegis_updates_core::fleet::spread::Spread;
 use aegis_updates_core::fleet::view::{Remarks, Sample};
 use aegis_updates_core::host_machine::{
-    Action, AppliedState, Effect, HealthProbe, Host as Machine, Input, Ledger, Now,
-    Process as Seen, advance,
+    Action, AppliedState, Effect, HealthProbe, Host as Machine, Input, Ledger, Now, advance,
 };
 use aegis_updates_core::plans::spec::DrainExpiry;
 use aegis_updates_core::state_machine::commands::{AcceptPermit, Command};
@@ -115,6 +114,7 @@ impl World {
             return;
         }
         member.agent.machine = Some(Machine::new(member.agent.disk.clone()));
+        member.host.model.restart_daemon();
         self.send_input(id, Input::Restarted);
         self.step_agent(id);
     }
@@ -213,11 +213,7 @@ impl World {
             has_response: member.host.responds(self.now),
             process_error: None,
             database,
-            process: member.host.process.as_ref().map(|process| Seen {
-                pid: process.run as u32,
-                start_time: process.started_ms,
-                supervised: true,
-            }),
+            process: member.host.model.identity(),
             detail: None,
             serves_alone: self.config.serves_alone && !self.config.replicates,
             replication: self.replication(id),
@@ -241,15 +237,16 @@ impl World {
     fn database(&self, id: MemberId) -> Database {
         let host = &self.member(id).host;
         Database {
-            digest: host.process.as_ref().map(|process| process.digest),
-            installed: host.installed,
+            digest: host.model.running_digest(),
+            installed: Some(host.model.installed),
             version: host
-                .process
+                .model
+                .running
                 .as_ref()
                 .filter(|process| process.is_healthy(self.now))
                 .map(super::host::Process::reported_version),
             healthy: host.is_healthy(self.now),
-            drained: host.drained,
+            drained: host.model.drained,
         }
     }
 

@@ -134,7 +134,7 @@ impl World {
         // this plan was allowed to disrupt it.
         let serving = serving.filter_map(|member| {
             let progress = plan.nodes.get(&member.name)?;
-            let running_digest = member.host.process.as_ref()?.digest;
+            let running_digest = member.host.model.running.as_ref()?.digest;
             let target = plan.target_of(&member.name)?.digest;
             Some((member.id, running_digest == target, progress.permitted))
         });

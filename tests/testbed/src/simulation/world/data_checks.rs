@@ -41,7 +41,7 @@ impl World {
                     holds_writes: true,
                 };
             }
-            DataEffect::Compare | DataEffect::Replay if host.process.is_none() => {
+            DataEffect::Compare | DataEffect::Replay if host.model.running.is_none() => {
                 return Err(Failure::new(FailureKind::Transient, "the database is down"));
             }
             DataEffect::Compare => host.data_checks.is_unverified = false,

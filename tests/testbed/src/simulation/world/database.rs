@@ -41,8 +41,8 @@ impl World {
         let result = verified_binaries::check_started_binary(
             digest,
             self.config.initial_binary,
-            &host.staged,
-            &host.backups,
+            &host.model.staged,
+            &host.model.backups,
         );
         self.truth.record_check("I5", id, result);
         self.check_data_before_start(id, digest, format_before);
@@ -114,7 +114,8 @@ impl World {
         let member_index = self.index_of(id);
         let host = &mut self.members[member_index].host;
         if host
-            .process
+            .model
+            .running
             .as_ref()
             .is_none_or(|process| process.run != run)
         {
@@ -134,7 +135,8 @@ impl World {
     /// Restarts a database that exited unexpectedly, as the supervisor does.
     pub fn supervise_database(&mut self, id: MemberId) {
         let member = self.member(id);
-        if member.has_power() && member.host.supervised && member.host.process.is_none() {
+        if member.has_power() && member.host.model.supervised && member.host.model.running.is_none()
+        {
             self.start_database(id);
         }
     }

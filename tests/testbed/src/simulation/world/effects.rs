@@ -1,5 +1,5 @@
 //! Simulates the effects (operations such as download, swap and stop) that a daemon's agent runs on
-//! its host: their duration, their changes and their results. It also checks the related
+//! its host. It adds durations, faults and data to `HostModel`. It also checks the related
 //! invariants, which `docs/internals/invariants.md` lists by number or name. `self.truth` records
 //! what really happened, and any violations.
 //!
@@ -17,7 +17,7 @@ use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::fleet::intent::Goal;
 use aegis_updates_core::fleet::observation::{IntentResult, Report};
 use aegis_updates_core::host_machine::{
-    BinarySource, Effect, EffectDone, EffectOutput, Failure, FailureKind, Input, Process as Seen,
+    Effect, EffectDone, EffectOutput, Failure, FailureKind, Input,
 };
 use aegis_updates_core::plans::progress::Step;
 
@@ -46,7 +46,7 @@ impl World {
         );
         let incarnation = self.member(id).agent.incarnation;
         let apply_at_ms = now + self.random.between(1, 60);
-        let process = self.member(id).host.process.as_ref();
+        let process = self.member(id).host.model.running.as_ref();
         let process = process.map(|process| process.digest);
         self.member_mut(id).agent.running = Some(RunningEffect {
             id: action_id,
@@ -193,21 +193,21 @@ impl World {
         match operation {
             Effect::Stage {
                 target, timeout, ..
-            } => self.stage(id, target.digest, timeout.0, ends_ms),
-            Effect::CheckBackup { digest, .. } => require(
-                self.member(id).host.backups.contains(digest),
-                "no such backup",
-            ),
+            } => {
+                self.download(id, target.digest, timeout.0, ends_ms)?;
+                self.apply_to_model(id, operation)
+            }
             Effect::Drain { hooks, .. } => {
                 self.check_clients_drained(id);
-                let was_in_rotation = self.member(id).host.ready && !self.member(id).host.drained;
-                self.member_mut(id).host.drained = true;
+                let was_in_rotation =
+                    self.member(id).host.ready && !self.member(id).host.model.drained;
+                self.apply_to_model(id, operation)?;
                 self.truth
                     .record_effect_traffic(id, &self.members, now, was_in_rotation);
                 self.run_pre_stop_hooks(id, hooks)
             }
             Effect::Undrain => {
-                self.member_mut(id).host.drained = false;
+                self.apply_to_model(id, operation)?;
                 self.truth
                     // `false`: the database is no longer out of rotation.
                     .record_effect_traffic(id, &self.members, now, false);
@@ -218,24 +218,18 @@ impl World {
                     *ends_ms = now + timeout.0;
                     return Err(Failure::new(FailureKind::TimedOut, "connections are left"));
                 }
-                Ok(EffectOutput::Nothing)
+                self.apply_to_model(id, operation)
             }
-            Effect::Flush { .. } => Ok(EffectOutput::Nothing),
-            Effect::BackUp { digest, .. } => {
-                let host = &mut self.member_mut(id).host;
-                let is_running = host
-                    .process
-                    .as_ref()
-                    .is_some_and(|process| process.digest == *digest);
-                if is_running || host.installed == Some(*digest) {
-                    host.backups.insert(*digest);
-                }
-                require(host.backups.contains(digest), "nothing to back up from")
-            }
-            Effect::Prepare { digest, from, .. } => self.prepare(id, *digest, from),
-            Effect::RemovePrepared => {
-                self.member_mut(id).host.prepared = None;
-                Ok(EffectOutput::Nothing)
+            Effect::CheckBackup { .. }
+            | Effect::Flush { .. }
+            | Effect::BackUp { .. }
+            | Effect::RemovePrepared => self.apply_to_model(id, operation),
+            Effect::Prepare { digest, .. } => {
+                let result = self.apply_to_model(id, operation);
+                let is_corrupt = self.member(id).host.corrupt_downloads.contains(digest);
+                let check = hosts::check_download_verified(result.is_ok() || !is_corrupt, *digest);
+                self.truth.record_check("I6", id, check);
+                result
             }
             Effect::Swap {
                 digest,
@@ -245,6 +239,7 @@ impl World {
             Effect::Stop { timeout, .. } => {
                 // `true`: this is a stop.
                 self.check_data_invariant(id, true);
+                self.apply_to_model(id, operation)?;
                 self.stop(id, timeout.0, ends_ms)
             }
             Effect::Start { .. } => self.start(id, operation),
@@ -254,44 +249,30 @@ impl World {
         }
     }
 
-    /// Places a copy of the binary next to the install path. Checks that it does not come from an
-    /// unverified download (I6).
-    fn prepare(
-        &mut self,
-        id: MemberId,
-        digest: Digest,
-        from: &BinarySource,
-    ) -> Result<EffectOutput, Failure> {
-        let host = &mut self.member_mut(id).host;
-        let running_digest = host.process.as_ref().map(|process| process.digest);
-        let is_available = match from {
-            // The executor falls back from either directory to the other.
-            BinarySource::Staged | BinarySource::Backup => {
-                host.staged.contains(&digest) || host.backups.contains(&digest)
-            }
-            BinarySource::Running => running_digest == Some(digest),
-        };
-        host.prepared = is_available.then_some(digest).or(host.prepared);
-        let is_verified = is_available || !host.corrupt_downloads.contains(&digest);
-        self.truth.record_check(
-            "I6",
-            id,
-            hosts::check_download_verified(is_verified, digest),
-        );
-        require(is_available, "nothing to prepare from")
+    /// Applies an effect to the host's model. After a `Stop`, the process has yet to exit.
+    fn apply_to_model(&mut self, id: MemberId, effect: &Effect) -> Result<EffectOutput, Failure> {
+        let boot_clock_ms = self.member(id).boot_ms(self.now);
+        self.member_mut(id)
+            .host
+            .model
+            .begin(effect, boot_clock_ms)?;
+        if matches!(effect, Effect::Start { .. }) {
+            self.start_database(id);
+        }
+        self.member(id).host.model.finish(effect)
     }
 
     /// Downloads and verifies a release. Fails if the download server (the origin) is down, and
     /// occasionally with a corrupt download while faults are being injected.
-    fn stage(
+    fn download(
         &mut self,
         id: MemberId,
         digest: Digest,
         timeout_ms: u64,
         ends_ms: &mut u64,
-    ) -> Result<EffectOutput, Failure> {
-        if self.member(id).host.staged.contains(&digest) {
-            return Ok(EffectOutput::Nothing);
+    ) -> Result<(), Failure> {
+        if self.member(id).host.model.staged.contains(&digest) {
+            return Ok(());
         }
         if self.now < self.origin_down_until_ms {
             *ends_ms = self.now + self.random.between(1, timeout_ms.clamp(1, 1_000));
@@ -305,10 +286,8 @@ impl World {
             self.member_mut(id).host.corrupt_downloads.insert(digest);
             return Err(Failure::new(FailureKind::Permanent, "wrong digest"));
         }
-        let host = &mut self.member_mut(id).host;
-        host.corrupt_downloads.remove(&digest);
-        host.staged.insert(digest);
-        Ok(EffectOutput::Nothing)
+        self.member_mut(id).host.corrupt_downloads.remove(&digest);
+        Ok(())
     }
 
     /// Moves the prepared file to the install path. `not_after_ms` is the end of the permit's lease
@@ -321,30 +300,21 @@ impl World {
         locked: bool,
     ) -> Result<EffectOutput, Failure> {
         let (now, name) = (self.now, self.member(id).name.clone());
-        let boot_clock_ms = self.member(id).boot_ms(now);
         let generation = self.member(id).agent.disk.newest_generation;
-        let host = &mut self.member_mut(id).host;
-        if host.installed == Some(digest) {
-            return Ok(EffectOutput::Nothing);
-        }
-        if not_after_ms.is_some_and(|limit| boot_clock_ms > limit) {
-            return Err(Failure::new(
-                FailureKind::LeaseExpired,
-                "the permit's lease is over",
-            ));
-        }
-        if host.prepared != Some(digest) {
-            return Err(Failure::new(
-                FailureKind::Permanent,
-                "no binary is next to the install path",
-            ));
-        }
-        host.installed = Some(digest);
+        let host = &self.member(id).host;
+        let was_installed = host.model.installed == digest;
         // If a copy of this binary's data exists, it must be restored before the binary starts.
         let awaits_data = host.copies.iter().any(|copy| copy.binary == digest);
         let is_delayed = host.data.records.delays_start_of(digest);
-        host.locked = locked || is_delayed || (awaits_data && not_after_ms.is_some());
-        host.prepared = None;
+        let effect = Effect::Swap {
+            digest,
+            not_after_ms,
+            locked: locked || is_delayed || (awaits_data && not_after_ms.is_some()),
+        };
+        self.apply_to_model(id, &effect)?;
+        if was_installed {
+            return Ok(EffectOutput::Nothing);
+        }
         self.check_swap_permitted(id, digest);
         self.maybe_cut_power_before_start(id, digest);
         self.trace
@@ -410,7 +380,7 @@ impl World {
             Goal::Update {
                 rollback_target, ..
             } => reversibility::check_rollback_target_saved(
-                &member.host.backups,
+                &member.host.model.backups,
                 rollback_target.digest,
             ),
             _ => Ok(()),
@@ -444,7 +414,7 @@ impl World {
         let (ready_ms, soak) = (history.ready_ms, history.soak);
         let member = self.member(id);
         let host = &member.host;
-        let running_digest = host.process.as_ref().map(|process| process.digest);
+        let running_digest = host.model.running_digest();
         let result = match reported_outcome {
             IntentResult::Updated { .. } => hosts::check_soaked(self.now - ready_ms, soak),
             IntentResult::GrantReturned { .. }
@@ -452,7 +422,7 @@ impl World {
             | IntentResult::Failed { .. }
                 if !has_used_permit =>
             {
-                hosts::check_unchanged(host.installed, running_digest)
+                hosts::check_unchanged(Some(host.model.installed), running_digest)
             }
             _ => Ok(()),
         };
@@ -476,15 +446,15 @@ impl World {
         let restarts = disk.recovery.is_none() && disk.step() == Some(Step::Restarting);
         let restarts = disk.work.as_ref().filter(|_| restarts);
         if let Some(target) = restarts.and_then(|work| work.intent.goal.target_binary()) {
-            let result =
-                hosts::check_installed_before_stop(self.member(id).host.installed, target.digest);
+            let result = hosts::check_installed_before_stop(
+                Some(self.member(id).host.model.installed),
+                target.digest,
+            );
             self.truth.record_check("restarts", id, result);
         }
         let host = &mut self.member_mut(id).host;
-        host.supervised = false;
-        let is_delayed = |installed| host.data.records.delays_start_of(installed);
-        host.locked |= host.installed.is_some_and(is_delayed);
-        let Some(process) = &mut host.process else {
+        host.model.locked |= host.data.records.delays_start_of(host.model.installed);
+        let Some(process) = &mut host.model.running else {
             return Ok(EffectOutput::Nothing);
         };
         if ignores_stop {
@@ -522,7 +492,7 @@ impl World {
             return Ok(EffectOutput::Nothing);
         };
         let digest = *digest;
-        if self.member(id).host.process.is_none() {
+        if self.member(id).host.model.running.is_none() {
             self.prepare_files(id, digest)?;
         }
         let restore_fails = restore.is_some() && self.in_fault_phase() && self.random.percent(40);
@@ -530,39 +500,19 @@ impl World {
         let lost_writes = host.prepare_data(digest, *launch, copy.as_ref());
         self.check_lost_writes(id, lost_writes);
         let host = &mut self.member_mut(id).host;
-        if let Some(restore) = restore.as_ref().filter(|_| host.process.is_none()) {
-            require(!restore_fails, "its backup was not restored")?;
+        if let Some(restore) = restore.as_ref().filter(|_| host.model.running.is_none()) {
+            if restore_fails {
+                return Err(Failure::new(
+                    FailureKind::Permanent,
+                    "its backup was not restored",
+                ));
+            }
             // A simulated backup is named `form-N`, where N is its data format.
             host.data_format = restore.backup.trim_start_matches("form-").parse().unwrap();
             let lost_writes = std::mem::take(&mut host.writes);
             self.check_lost_writes(id, lost_writes);
         }
-        self.member_mut(id).host.locked = false;
-        if self.member(id).host.process.is_none() {
-            if self.member(id).host.installed != Some(digest) {
-                return Err(Failure::new(
-                    FailureKind::Permanent,
-                    "another file is installed",
-                ));
-            }
-            self.start_database(id);
-        }
-        let host = &mut self.member_mut(id).host;
-        host.supervised = true;
-        match &host.process {
-            Some(process) if process.digest == digest => Ok(EffectOutput::Started {
-                process: Seen {
-                    pid: process.run as u32,
-                    start_time: process.started_ms,
-                    supervised: true,
-                },
-                digest,
-            }),
-            _ => Err(Failure::new(
-                FailureKind::Transient,
-                "no process with that digest",
-            )),
-        }
+        self.apply_to_model(id, effect)
     }
 }
 
@@ -574,14 +524,5 @@ const fn duration_ms(effect: &Effect) -> (u64, u64) {
         Effect::BackUp { .. } | Effect::Prepare { .. } => (5, 150),
         Effect::Start { .. } => (20, 200),
         _ => (1, 40),
-    }
-}
-
-/// Succeeds if `condition` holds, and otherwise returns a permanent failure.
-fn require(condition: bool, error: &str) -> Result<EffectOutput, Failure> {
-    if condition {
-        Ok(EffectOutput::Nothing)
-    } else {
-        Err(Failure::new(FailureKind::Permanent, error))
     }
 }

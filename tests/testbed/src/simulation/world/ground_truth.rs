@@ -192,7 +192,7 @@ impl GroundTruth {
             (history.down_by_plan, history.down_since_ms) = (true, now_ms);
         }
         let is_back_in_rotation =
-            |member: &Member| member.id == id && member.host.ready && !member.host.drained;
+            |member: &Member| member.id == id && member.host.ready && !member.host.model.drained;
         let was_never_stopped = history.stopped_ms < history.down_since_ms;
         if !out_of_rotation && was_never_stopped && members.iter().any(is_back_in_rotation) {
             // The plan released the database without stopping it, so any outage now is not the

@@ -1,11 +1,12 @@
-//! Models one machine in the simulation: its binaries and data, its database process, and how each
-//! release behaves when it runs. It has no knowledge of plan logic or the Raft log.
+//! Extends `HostModel` to one machine in the simulation, with its data and how each release behaves
+//! when it runs. It has no knowledge of plan logic or the Raft log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::host_machine::{DataCopy, LaunchConfig};
+use aegis_updates_core::host_model::{HostModel, ModelProcess};
 use aegis_updates_core::plans::spec::Binary;
 
 use crate::simulation::data::host::Data;
@@ -73,6 +74,16 @@ pub struct Process {
     pub is_joining: bool,
     pub lacks_quorum: bool,
     pub is_alarmed: bool,
+}
+
+impl ModelProcess for Process {
+    fn digest(&self) -> Digest {
+        self.digest
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.stopping
+    }
 }
 
 impl Process {
@@ -154,18 +165,9 @@ pub struct DataDirCopy {
 pub struct Host {
     /// The host's zero-based index.
     pub number: usize,
-    /// The file at the install path.
-    pub installed: Option<Digest>,
-    /// The installed file cannot be started.
-    pub locked: bool,
-    /// The file prepared next to the install path, ready to be swapped in.
-    pub prepared: Option<Digest>,
-    /// Releases that are downloaded and verified.
-    pub staged: BTreeSet<Digest>,
+    pub model: HostModel<Process>,
     /// Releases whose download did not match its digest.
     pub corrupt_downloads: BTreeSet<Digest>,
-    /// Previous binaries that were saved for a rollback.
-    pub backups: BTreeSet<Digest>,
     /// The format of the data.
     pub data_format: u8,
     /// Number of acknowledged writes in the data.
@@ -174,13 +176,8 @@ pub struct Host {
     pub data_checks: DataChecks,
     /// Unused unless the run has data.
     pub data: Data,
-    pub process: Option<Process>,
     /// What `/ready` reports to load balancers.
     pub ready: bool,
-    /// The daemon has told the database to stop accepting clients.
-    pub drained: bool,
-    /// The supervisor restarts the database if it exits.
-    pub supervised: bool,
     /// How often a database process has started.
     pub start_count: u64,
     /// The time and binary of each unexpected exit.
@@ -200,21 +197,14 @@ impl Host {
     pub fn new(number: usize, initial_binary: Digest) -> Self {
         Self {
             number,
-            installed: Some(initial_binary),
-            locked: false,
-            prepared: None,
-            staged: BTreeSet::new(),
+            model: HostModel::stopped(initial_binary),
             corrupt_downloads: BTreeSet::new(),
-            backups: BTreeSet::new(),
             data_format: 0,
             writes: 0,
             copies: Vec::new(),
             data_checks: Default::default(),
             data: Data::filled(),
-            process: None,
             ready: true,
-            drained: false,
-            supervised: true,
             start_count: 0,
             crashes: Vec::new(),
         }
@@ -222,7 +212,7 @@ impl Host {
 
     /// Ends the process and returns how long it ran.
     pub fn end_process(&mut self, now_ms: u64) -> u64 {
-        let Some(process) = self.process.take() else {
+        let Some(process) = self.model.running.take() else {
             return 0;
         };
         if !process.stopping {
@@ -236,7 +226,7 @@ impl Host {
     /// detects a crash slightly later.
     pub fn is_crash_looping(&self, now_ms: u64) -> bool {
         const CRASH_LOOP_WINDOW_MS: u64 = 62_000;
-        let Some(process) = &self.process else {
+        let Some(process) = &self.model.running else {
             return false;
         };
         let crashes = self.crashes.iter().rev();
@@ -249,15 +239,14 @@ impl Host {
         }
     }
 
-    /// Starts the installed binary. Returns `None` if it is missing or locked, or a process is
+    /// Starts the installed binary. Returns `None` if it is unknown or locked, or a process is
     /// already running.
     pub fn start(&mut self, catalog: &Catalog, now_ms: u64) -> Option<&mut Process> {
-        if self.process.is_some() || self.locked {
+        if !self.model.can_launch() {
             return None;
         }
-        let release = catalog.get(&self.installed?)?;
+        let release = catalog.get(&self.model.installed)?;
         self.start_count += 1;
-        self.supervised = true;
         // A binary cannot read data in a newer format.
         let behaviour = if release.data_format < self.data_format {
             Behaviour::CrashesAtStart
@@ -277,7 +266,7 @@ impl Host {
             lacks_quorum: false,
             is_alarmed: false,
         };
-        Some(self.process.insert(process))
+        Some(self.model.launch(process))
     }
 
     /// Prepares the data directory for a planned start of the binary `digest`, and returns the
@@ -291,7 +280,7 @@ impl Host {
         launch_config: LaunchConfig,
         copy: Option<&DataCopy>,
     ) -> u64 {
-        if self.process.is_some() {
+        if self.model.running.is_some() {
             return 0;
         }
         match copy {
@@ -330,13 +319,15 @@ impl Host {
     }
 
     pub fn is_healthy(&self, now_ms: u64) -> bool {
-        self.process
+        self.model
+            .running
             .as_ref()
             .is_some_and(|process| process.is_healthy(now_ms))
     }
 
     pub fn responds(&self, now_ms: u64) -> bool {
-        self.process
+        self.model
+            .running
             .as_ref()
             .is_some_and(|process| process.responds(now_ms))
     }
@@ -346,19 +337,19 @@ impl Host {
         let is_visible = |process: &Process| {
             process.works(now_ms) && now_ms >= process.started_ms + process.peer_delay_ms()
         };
-        self.process.as_ref().is_some_and(is_visible)
+        self.model.running.as_ref().is_some_and(is_visible)
     }
 
     /// Returns whether the database takes client traffic: it is healthy, ready and not drained.
     pub fn serves(&self, now_ms: u64) -> bool {
-        self.is_healthy(now_ms) && self.ready && !self.drained
+        self.is_healthy(now_ms) && self.ready && !self.model.drained
     }
 
     /// Discards the state in memory. Files survive.
     pub fn power_off(&mut self) {
-        self.process = None;
+        self.model.running = None;
         self.ready = false;
-        self.drained = false;
+        self.model.drained = false;
         self.data.fence = None;
     }
 }

@@ -407,7 +407,7 @@ impl World {
             ended_plan.is_some_and(|plan| convergence::has_unavailable_skipped_node(state, plan));
         // The previous release may be bad too. Then no node can safely be taken down.
         let all_stable = self.members.iter().all(|member| {
-            let process = member.host.process.as_ref();
+            let process = member.host.model.running.as_ref();
             member.removed || process.is_some_and(|process| process.is_stable())
         });
         let detail = detail.unwrap_or_default();

@@ -77,7 +77,7 @@ impl World {
             {
                 self.quorum.spare_ms.insert(id, now);
             }
-            if let Some(process) = &mut self.member_mut(id).host.process {
+            if let Some(process) = &mut self.member_mut(id).host.model.running {
                 process.lacks_quorum = !has_quorum;
                 process.is_joining &= !has_quorum;
                 process.is_alarmed = is_alarmed;
@@ -87,7 +87,7 @@ impl World {
             }
         }
         let is_updated = |member: &Member| {
-            let process = member.host.process.as_ref();
+            let process = member.host.model.running.as_ref();
             process.is_some_and(|it| it.responds(now) && it.digest != self.config.initial_binary)
         };
         self.quorum.is_version_raised |=
@@ -107,7 +107,8 @@ impl World {
             counts(it.id)
                 && it
                     .host
-                    .process
+                    .model
+                    .running
                     .as_ref()
                     .is_some_and(|it| it.is_up(self.now))
         });

@@ -137,7 +137,8 @@ impl World {
             let node = self.oracle.state.nodes.get(&member.name);
             let keeps_failing = member
                 .host
-                .process
+                .model
+                .running
                 .as_ref()
                 .is_none_or(|it| !it.is_stable());
             if keeps_failing && node.is_some_and(|it| it.slot.is_none() && it.database.drained) {
@@ -149,7 +150,7 @@ impl World {
             self.with_data(id, |model| {
                 let host = &mut *model.host;
                 let serves = is_polled && host.serves(model.now_ms) && host.data.fence.is_none();
-                if let Some(process) = host.process.as_ref().filter(|_| serves) {
+                if let Some(process) = host.model.running.as_ref().filter(|_| serves) {
                     host.data.check_serving(process.digest);
                 }
                 if is_awake && model.random.percent(5) {
