@@ -219,7 +219,7 @@ impl FaultInjector {
         let (name, duration_ms) = (self.cluster.pick_member(), self.random.between(300, 4_000));
         self.cluster.coverage.count("database_sick");
         self.cluster.fleet.with(|hosts| {
-            if let Some(process) = &mut hosts.host_mut(&name).host.process {
+            if let Some(process) = &mut hosts.host_mut(&name).host.model.running {
                 process.unhealthy_until_ms = now_ms() + duration_ms;
             }
         });
@@ -230,7 +230,7 @@ impl FaultInjector {
         self.cluster.coverage.count("database_dies");
         self.cluster.fleet.with(|hosts| {
             let victim = hosts.host_mut(&name);
-            if victim.host.process.is_some() {
+            if victim.host.model.running.is_some() {
                 victim.exits_at_ms = Some(now_ms());
             }
         });

@@ -9,12 +9,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::host_machine::{
-    BinarySource, Effect, EffectOutput, Failure, FailureKind, HealthProbe, Ledger, Process as Seen,
+    Effect, EffectOutput, Failure, FailureKind, HealthProbe, Ledger,
 };
 use aegis_updates_host::adapter;
 use aegis_updates_host::agent::effects::HostEffects;
@@ -81,8 +80,8 @@ impl HostEffects for ModelEffects {
             };
             self.sleep_random(1, 20).await;
             let result = match effect {
-                Effect::Stop { timeout, .. } => self.stop(*timeout).await,
-                Effect::Stage { target, .. } => self.stage(target.digest).await,
+                Effect::Stop { timeout, .. } => self.stop(effect, *timeout).await,
+                Effect::Stage { .. } => self.stage(effect).await,
                 _ => self
                     .fleet
                     .with(|hosts| apply_effect(hosts, &self.name, effect)),
@@ -150,25 +149,25 @@ impl ModelEffects {
     }
 
     /// Models the download of a release, which fails while the release server (the origin) is down.
-    async fn stage(&self, digest: Digest) -> Result<EffectOutput, Failure> {
+    async fn stage(&self, effect: &Effect) -> Result<EffectOutput, Failure> {
         self.sleep_random(5, 120).await;
         self.fleet.with(|hosts| {
             if now_ms() < hosts.origin_down_until_ms {
                 let message = "the origin does not answer";
                 return Err(Failure::new(FailureKind::Transient, message));
             }
-            hosts.host_mut(&self.name).host.staged.insert(digest);
-            Ok(EffectOutput::Nothing)
+            apply_effect(hosts, &self.name, effect)
         })
     }
 
     /// Signals the process once and waits for it to exit. A repeated call only continues to wait.
-    async fn stop(&self, timeout: Millis) -> Result<EffectOutput, Failure> {
+    async fn stop(&self, effect: &Effect, timeout: Millis) -> Result<EffectOutput, Failure> {
         let duration_ms = self.random.lock().unwrap().between(20, 250);
+        self.fleet
+            .with(|hosts| apply_effect(hosts, &self.name, effect))?;
         self.fleet.with(|hosts| {
             let tracked = hosts.host_mut(&self.name);
-            tracked.host.supervised = false;
-            if let Some(process) = &mut tracked.host.process
+            if let Some(process) = &mut tracked.host.model.running
                 && !process.stopping
             {
                 process.stopping = true;
@@ -180,7 +179,7 @@ impl ModelEffects {
         let deadline_ms = now_ms() + timeout.0;
         while self
             .fleet
-            .with(|hosts| hosts.host_mut(&self.name).host.process.is_some())
+            .with(|hosts| hosts.host_mut(&self.name).host.model.running.is_some())
         {
             if now_ms() > deadline_ms {
                 return Err(Failure::new(
@@ -194,130 +193,26 @@ impl ModelEffects {
     }
 }
 
-/// Applies an action that takes no time in the model.
+/// Applies an action to the host's model and records it for the invariants. After a `Stop`, the
+/// process has yet to exit.
 fn apply_effect(
     hosts: &mut Hosts,
     name: &NodeName,
     effect: &Effect,
 ) -> Result<EffectOutput, Failure> {
     let host = &mut hosts.host_mut(name).host;
-    match effect {
-        Effect::CheckBackup { digest, .. } => {
-            require(host.backups.contains(digest), "no such backup")
+    let was_in_rotation = host.ready && !host.model.drained;
+    let was_down = host.model.running.is_none();
+    let installed_before = host.model.installed;
+    host.model.begin(effect, now_ms())?;
+    match *effect {
+        Effect::Drain { .. } if was_in_rotation => hosts.record_down_by_action(name),
+        Effect::Swap { digest, .. } if digest != installed_before => {
+            hosts.record_swap(name, digest)
         }
-        Effect::Drain { .. } => {
-            // A node that is not ready is already out of rotation.
-            let was_in_rotation = host.ready && !host.drained;
-            host.drained = true;
-            if was_in_rotation {
-                hosts.record_down_by_action(name);
-            }
-            Ok(EffectOutput::Nothing)
-        }
-        Effect::Undrain => {
-            host.drained = false;
-            Ok(EffectOutput::Nothing)
-        }
-        Effect::WaitDrained { .. } | Effect::Flush { .. } => Ok(EffectOutput::Nothing),
-        Effect::BackUp { digest, .. } => {
-            let process = host.process.as_ref();
-            let is_running = process.is_some_and(|process| process.digest == *digest);
-            if is_running || host.installed == Some(*digest) {
-                host.backups.insert(*digest);
-            }
-            require(host.backups.contains(digest), "nothing to back up from")
-        }
-        // Preparing copies a binary next to the install path, ready for the swap.
-        Effect::Prepare { digest, from, .. } => {
-            let process = host.process.as_ref();
-            let is_stored = host.staged.contains(digest) || host.backups.contains(digest);
-            let available = match from {
-                BinarySource::Staged | BinarySource::Backup => is_stored,
-                BinarySource::Running => process.is_some_and(|process| process.digest == *digest),
-            };
-            if available {
-                host.prepared = Some(*digest);
-            }
-            require(available, "nothing to prepare from")
-        }
-        Effect::RemovePrepared => {
-            host.prepared = None;
-            Ok(EffectOutput::Nothing)
-        }
-        Effect::Swap {
-            digest,
-            not_after_ms,
-            ..
-        } => swap(hosts, name, *digest, *not_after_ms),
-        Effect::Start { digest, .. } => start(hosts, name, *digest),
-        Effect::Check { .. } | Effect::Data(_) => Ok(EffectOutput::Nothing),
-        Effect::AskPeers { .. } => Ok(EffectOutput::Peers(hosts.peers_of(name))),
-        Effect::Stop { .. } | Effect::Stage { .. } => {
-            unreachable!("`run` handles the actions that wait")
-        }
+        Effect::Start { .. } if was_down => hosts.start(name),
+        Effect::AskPeers { .. } => return Ok(EffectOutput::Peers(hosts.peers_of(name))),
+        _ => {}
     }
-}
-
-/// Installs the prepared binary, unless the leader's permission to restart the database expired at
-/// `not_after_ms`.
-fn swap(
-    hosts: &mut Hosts,
-    name: &NodeName,
-    digest: Digest,
-    not_after_ms: Option<u64>,
-) -> Result<EffectOutput, Failure> {
-    let host = &mut hosts.host_mut(name).host;
-    if host.installed == Some(digest) {
-        return Ok(EffectOutput::Nothing);
-    }
-    if host.prepared != Some(digest) {
-        let message = "no verified binary is next to the install path";
-        return Err(Failure::new(FailureKind::Transient, message));
-    }
-    if not_after_ms.is_some_and(|deadline_ms| now_ms() > deadline_ms) {
-        return Err(Failure::new(
-            FailureKind::LeaseExpired,
-            "the permit's lease ended",
-        ));
-    }
-    host.installed = Some(digest);
-    host.prepared = None;
-    hosts.record_swap(name, digest);
-    Ok(EffectOutput::Nothing)
-}
-
-/// Starts the database unless it is running, and checks that it runs the binary `digest`.
-fn start(hosts: &mut Hosts, name: &NodeName, digest: Digest) -> Result<EffectOutput, Failure> {
-    if hosts.host_mut(name).host.process.is_none() {
-        if hosts.host_mut(name).host.installed != Some(digest) {
-            let message = "another file is installed";
-            return Err(Failure::new(FailureKind::Permanent, message));
-        }
-        hosts.start(name);
-    }
-    let host = &mut hosts.host_mut(name).host;
-    host.supervised = true;
-    match &host.process {
-        Some(process) if process.digest == digest => Ok(EffectOutput::Started {
-            process: Seen {
-                pid: u32::try_from(process.run).unwrap_or(u32::MAX),
-                start_time: process.started_ms,
-                supervised: true,
-            },
-            digest,
-        }),
-        _ => Err(Failure::new(
-            FailureKind::Transient,
-            "the database is not running the expected binary",
-        )),
-    }
-}
-
-/// Succeeds if `condition` holds, and otherwise fails permanently with `message`.
-fn require(condition: bool, message: &str) -> Result<EffectOutput, Failure> {
-    if condition {
-        Ok(EffectOutput::Nothing)
-    } else {
-        Err(Failure::new(FailureKind::Permanent, message))
-    }
+    hosts.host_mut(name).host.model.finish(effect)
 }

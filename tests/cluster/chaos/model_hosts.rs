@@ -138,6 +138,7 @@ impl Hosts {
     pub fn attach(&mut self, name: &NodeName, switch: ReadinessSwitch) {
         let tracked = self.host_mut(name);
         tracked.switch = Some(switch);
+        tracked.host.model.restart_daemon();
         tracked.restored_ledger = tracked.restored_ledger.map(|_| true);
         tracked.current_action = None;
     }
@@ -201,7 +202,8 @@ impl Hosts {
                 .filter(|is_loaded| !(*is_loaded && ready));
             // If a plan releases a database that it never stopped, any remaining outage is not the
             // plan's.
-            let released = tracked.host.ready && !tracked.host.drained && !tracked.was_stopped;
+            let released =
+                tracked.host.ready && !tracked.host.model.drained && !tracked.was_stopped;
             if tracked.host.serves(now) || released {
                 tracked.down_by_plan = false;
             }
@@ -246,8 +248,8 @@ impl Hosts {
         let result = verified_binaries::check_started_binary(
             digest,
             initial,
-            &tracked.host.staged,
-            &tracked.host.backups,
+            &tracked.host.model.staged,
+            &tracked.host.model.backups,
         );
         self.record_check("I5", name, result);
     }
@@ -317,22 +319,18 @@ impl Hosts {
         let now = now_ms();
         let tracked = self.host_mut(name);
         let host = &tracked.host;
-        let process = host.process.as_ref();
+        let process = host.model.running.as_ref();
         let healthy = host.is_healthy(now);
         let database = Database {
             digest: process.map(|process| process.digest),
-            installed: host.installed,
+            installed: Some(host.model.installed),
             version: process
                 .filter(|_| healthy)
                 .map(aegis_updates_testbed::simulation::world::host::Process::reported_version),
             healthy,
-            drained: host.drained,
+            drained: host.model.drained,
         };
-        let observed_process = process.map(|process| Seen {
-            pid: u32::try_from(process.run).unwrap_or(u32::MAX),
-            start_time: process.started_ms,
-            supervised: true,
-        });
+        let observed_process = host.model.identity();
         tracked.healthy_at_last_probe = healthy && !tracked.host.is_crash_looping(now);
         (database, observed_process)
     }
@@ -361,9 +359,9 @@ impl Hosts {
         let mut remaining = self.all.iter().filter(|(_, tracked)| !tracked.is_removed);
         remaining.find_map(|(name, tracked)| {
             let host = &tracked.host;
-            let out_of_rotation = host.drained || !host.ready;
+            let out_of_rotation = host.model.drained || !host.ready;
             (out_of_rotation && host.is_healthy(now)).then(|| {
-                let (drained, ready) = (host.drained, host.ready);
+                let (drained, ready) = (host.model.drained, host.ready);
                 format!("{name} is left drained={drained} ready={ready}")
             })
         })
@@ -379,7 +377,7 @@ impl TrackedHost {
             self.host.end_process(now);
             self.restart_at_ms = Some(now + BACKOFF_MS);
         }
-        let needs_start = self.host.supervised && self.host.process.is_none();
+        let needs_start = self.host.model.supervised && self.host.model.running.is_none();
         needs_start && self.restart_at_ms.is_some_and(|at| at <= now)
     }
 }
