@@ -15,6 +15,7 @@ mod fake_cluster;
 mod host_changes;
 mod interop;
 mod managers;
+mod model_contract;
 mod origins;
 mod parsers;
 mod probe_commands;
