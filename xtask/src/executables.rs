@@ -89,24 +89,6 @@ pub fn build_without_raft_assertions(build_env: &BuildEnv, name: &str) -> Result
     build_and_locate(&mut build, name)
 }
 
-/// Builds only the test binary `name`, which must need neither the `testing` feature nor another
-/// binary. The core and the test harness are optimized, because they run many seeds.
-///
-/// Selecting the workspace gives third-party crates the same features as in `build_test`, so they
-/// are compiled once for both.
-pub fn build_test_only(build_env: &BuildEnv, name: &str) -> Result<PathBuf, Failure> {
-    let mut build = build_env.cargo();
-    build
-        .args(["test", "--workspace", "--no-run", "--test", name])
-        .args(["--message-format", "json-render-diagnostics"]);
-    for package in ["aegis-updates-core", "aegis-updates-testbed"] {
-        build.arg(format!(
-            "--config=profile.dev.package.{package}.opt-level=1"
-        ));
-    }
-    build_and_locate(&mut build, name)
-}
-
 /// Builds the replay suite's test binary and returns its path.
 ///
 /// The suite needs tokio's seeded scheduler (`--cfg tokio_unstable`), so everything that depends on
@@ -143,7 +125,8 @@ fn build_and_locate(build: &mut Command, name: &str) -> Result<PathBuf, Failure>
     executable.ok_or_else(|| Failure(format!("cargo built no test binary named {name}")))
 }
 
-fn parse_executable(line: &str, name: &str) -> Option<PathBuf> {
+/// Returns the path of the test binary `name`, if this line of cargo's JSON output has it.
+pub fn parse_executable(line: &str, name: &str) -> Option<PathBuf> {
     let message: serde_json::Value = serde_json::from_str(line).ok()?;
     let target = &message["target"];
     let is_test = target["kind"][0] == "test" && target["name"] == name;

@@ -4,79 +4,156 @@
 //! `changes.rs`, `orders.rs` and `recovery.rs` describe each bug and hold its source patches. A test
 //! checks that they match this list.
 
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// The name of the replay suite's binary, which is a separate build of `cluster`.
+pub const REPLAY: &str = "replay";
+
 pub struct SeededBug {
     pub name: &'static str,
     pub detectors: &'static [Detector],
 }
 
 /// A test that should fail while a bug is enabled.
-pub enum Detector {
-    /// This test of the simulation, starting at seed 1.
-    Simulation(&'static str),
-    /// One test of a test binary, with extra environment variables.
-    Test {
-        executable: &'static str,
-        test: &'static str,
-        variables: &'static [(&'static str, &'static str)],
-    },
+pub struct Detector {
+    pub executable: &'static str,
+    pub test: &'static str,
+    variables: &'static [(&'static str, &'static str)],
+    batches: Option<Batches>,
 }
 
-const SIMULATION: &[Detector] = &[Detector::Simulation("seeds")];
-const WITH_DATA: &[Detector] = &[Detector::Simulation("recovery_with_data")];
-const WITH_QUORUM: &[Detector] = &[Detector::Simulation("recovery_with_quorum")];
-/// Random faults on an in-process cluster.
-const CHAOS: &[Detector] = &[Detector::Test {
-    executable: "cluster",
-    test: "chaos::real_time::rounds",
-    variables: &[("ROUNDS", "40")],
+/// Divides a test's seeds among processes. The first failed batch ends the search, and only that
+/// batch is repeated without the bug.
+struct Batches {
+    /// The environment variable that takes `size`.
+    variable: &'static str,
+    size: u64,
+    count: u64,
+}
+
+/// One test process.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TestRun {
+    pub executable: &'static str,
+    pub test: &'static str,
+    pub variables: BTreeMap<&'static str, String>,
+}
+
+impl fmt::Display for TestRun {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.executable, self.test)?;
+        for (name, value) in &self.variables {
+            write!(f, " {name}={value}")?;
+        }
+        Ok(())
+    }
+}
+
+impl Detector {
+    pub fn runs(&self) -> Vec<TestRun> {
+        let variables = self.variables.iter().copied();
+        let run = TestRun {
+            executable: self.executable,
+            test: self.test,
+            variables: variables
+                .map(|(name, value)| (name, value.to_owned()))
+                .collect(),
+        };
+        let Some(batches) = &self.batches else {
+            return vec![run];
+        };
+        let batch = |index: u64| {
+            let mut run = run.clone();
+            let from = 1 + index * batches.size;
+            run.variables.insert("FROM", from.to_string());
+            run.variables
+                .insert(batches.variable, batches.size.to_string());
+            run
+        };
+        (0..batches.count).map(batch).collect()
+    }
+}
+
+const fn single_run(
+    executable: &'static str,
+    test: &'static str,
+    variables: &'static [(&'static str, &'static str)],
+) -> Detector {
+    Detector {
+        executable,
+        test,
+        variables,
+        batches: None,
+    }
+}
+
+pub const fn simulation(test: &'static str) -> Detector {
+    Detector {
+        batches: Some(Batches {
+            variable: "SEEDS",
+            size: 30,
+            count: 200,
+        }),
+        ..single_run("simulation", test, &[("FAILURES", "1"), ("TRACE", "0")])
+    }
+}
+
+const SIMULATION: &[Detector] = &[simulation("seeds")];
+const WITH_DATA: &[Detector] = &[simulation("recovery_with_data")];
+const WITH_QUORUM: &[Detector] = &[simulation("recovery_with_quorum")];
+/// Random faults on an in-process cluster. The rounds of a batch run concurrently.
+const CHAOS: &[Detector] = &[Detector {
+    batches: Some(Batches {
+        variable: "ROUNDS",
+        size: 6,
+        count: 7,
+    }),
+    ..single_run("cluster", "chaos::real_time::rounds", &[])
 }];
 /// One round of faults on real daemons.
-const DAEMONS: &[Detector] = &[Detector::Test {
-    executable: "e2e",
-    test: "rounds::rounds",
-    variables: &[("ROUNDS", "1"), ("FROM", "3")],
-}];
-const RESTORED: &[Detector] = &[Detector::Test {
-    executable: "e2e",
-    test: "restored_member::member_restored_from_old_backup_rejoins_without_losing_writes",
-    variables: &[],
-}];
-const DAMAGE: &[Detector] = &[Detector::Test {
-    executable: "crash",
-    test: "bit_flips::flipped_bit_is_detected_before_use",
-    variables: &[],
-}];
+const DAEMONS: &[Detector] = &[single_run(
+    "e2e",
+    "rounds::rounds",
+    &[("ROUNDS", "1"), ("FROM", "3")],
+)];
+const RESTORED: &[Detector] = &[single_run(
+    "e2e",
+    "restored_member::member_restored_from_old_backup_rejoins_without_losing_writes",
+    &[],
+)];
+const DAMAGE: &[Detector] = &[single_run(
+    "crash",
+    "bit_flips::flipped_bit_is_detected_before_use",
+    &[],
+)];
 /// A crash just before the state machine's store is written.
-const FAIL_POINTS: &[Detector] = &[Detector::Test {
-    executable: "crash",
-    test: "fail_points::rolls::roll_recovers_from_each_fail_point",
-    variables: &[("LABELS", "state.before")],
-}];
-/// The second test needs root. The page cache outlives a process, so on a real disk only a file
-/// system shutdown reveals a missing sync.
+const FAIL_POINTS: &[Detector] = &[single_run(
+    "crash",
+    "fail_points::rolls::roll_recovers_from_each_fail_point",
+    &[("LABELS", "state.before")],
+)];
+/// The first test needs root and loop devices, because the page cache outlives a process. The second
+/// needs neither, but compiles every dependency again.
 const POWER_CUTS: &[Detector] = &[
-    Detector::Test {
-        executable: "replay",
-        test: "replay::seeds",
-        variables: &[("SEEDS", "40")],
-    },
-    Detector::Test {
-        executable: "crash",
-        test: "power_cuts::acknowledged_writes_survive_power_cuts",
-        variables: &[("CUTS", "10")],
-    },
+    single_run(
+        "crash",
+        "power_cuts::acknowledged_writes_survive_power_cuts",
+        &[("CUTS", "10")],
+    ),
+    single_run(REPLAY, "replay::seeds", &[("SEEDS", "40")]),
 ];
 /// It needs root.
-const USER_RIGHTS: &[Detector] = &[Detector::Test {
-    executable: "host",
-    test: "copies::files_that_the_user_cannot_read_are_neither_copied_nor_removed",
-    variables: &[],
-}];
-const SWAP_ORDER: &[Detector] = &[Detector::Test {
-    executable: "crash",
-    test: "swap_order::swap_is_durable_before_database_stops",
-    variables: &[],
-}];
+const USER_RIGHTS: &[Detector] = &[single_run(
+    "host",
+    "copies::files_that_the_user_cannot_read_are_neither_copied_nor_removed",
+    &[],
+)];
+const SWAP_ORDER: &[Detector] = &[single_run(
+    "crash",
+    "swap_order::swap_is_durable_before_database_stops",
+    &[],
+)];
 
 pub const SEEDED_BUGS: &[SeededBug] = &[
     caught_by("leader-first", SIMULATION),

@@ -63,7 +63,7 @@ pub fn create(workspace: &Path, parent: &Path) -> Result<PathBuf, Failure> {
             }
             false => (bytes, modified(&from)?),
         };
-        write(&to, &bytes, time)?;
+        write_copy(&from, &to, &bytes, time)?;
     }
     Ok(tree)
 }
@@ -104,13 +104,17 @@ fn modified(file: &Path) -> Result<SystemTime, Failure> {
     metadata.modified().map_err(error_at(file.display()))
 }
 
-fn write(to: &Path, bytes: &[u8], time: SystemTime) -> Result<(), Failure> {
+/// Writes `bytes` to `to`, with the permissions of `from`.
+fn write_copy(from: &Path, to: &Path, bytes: &[u8], time: SystemTime) -> Result<(), Failure> {
     if let Some(directory) = to.parent() {
         fs::create_dir_all(directory).map_err(error_at(directory.display()))?;
     }
     fs::write(to, bytes).map_err(error_at(to.display()))?;
     let file = fs::File::options().write(true).open(to);
-    let result = file.and_then(|file| file.set_modified(time));
+    let result = file.and_then(|file| {
+        file.set_permissions(fs::metadata(from)?.permissions())?;
+        file.set_modified(time)
+    });
     result.map_err(error_at(to.display()))
 }
 
@@ -128,5 +132,15 @@ mod tests {
             let check = format!("crate::is_planted({:?})", patch.bug);
             assert!(text.contains(&check), "{}", patch.bug);
         }
+    }
+
+    #[test]
+    fn copy_stays_executable() {
+        let from = Path::new("/bin/sh");
+        let to = std::env::temp_dir().join(format!("seeded-copy-{}", std::process::id()));
+        write_copy(from, &to, b"", SystemTime::UNIX_EPOCH).unwrap();
+        let permissions = fs::metadata(&to).unwrap().permissions();
+        fs::remove_file(&to).unwrap();
+        assert_eq!(permissions, fs::metadata(from).unwrap().permissions());
     }
 }
