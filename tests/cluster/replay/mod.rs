@@ -61,9 +61,10 @@ fn seeds() {
     let next = AtomicU64::new(from);
     let (sender, receiver) = channel();
     let mut failed = Vec::new();
+    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get) as u64;
     // Each worker thread takes the next unused seed, and this thread collects the results.
     std::thread::scope(|scope| {
-        for _ in 0..env_number("THREADS", 1) {
+        for _ in 0..env_number("THREADS", cores) {
             let (sender, coverage, next) = (sender.clone(), coverage.clone(), &next);
             scope.spawn(move || {
                 loop {
@@ -115,6 +116,8 @@ fn same_seed_produces_same_trace() {
         let output = Command::new(executable)
             .args(["--exact", "replay::seeds", "--nocapture"])
             .envs([("SEEDS", "3"), ("FROM", "7001"), ("TRACE", "1")])
+            // Several threads would print the seeds in any order.
+            .env("THREADS", "1")
             .output()
             .expect("the test executable starts");
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
