@@ -38,7 +38,7 @@ pub(crate) struct Context {
 }
 
 /// Validates the global flags and builds the API client. Does not contact a daemon.
-pub fn build_session(globals: Globals) -> Result<Session, Failure> {
+pub(crate) fn build_session(globals: Globals) -> Result<Session, Failure> {
     if globals
         .reason
         .as_ref()

@@ -9,7 +9,7 @@
 pub mod config;
 pub mod control;
 pub mod daemon;
-pub mod dashboard;
+mod dashboard;
 pub mod http;
 pub mod metrics;
-pub mod migration;
+mod migration;

@@ -62,7 +62,7 @@ impl ErrorResponse {
 }
 
 /// Reads an error response.
-pub async fn read_error_response(response: Response) -> ErrorResponse {
+pub(crate) async fn read_error_response(response: Response) -> ErrorResponse {
     let status = response.status();
     // A proxy may have responded with a body in its own format.
     let body = response.json().await.unwrap_or_else(|_| Problem {

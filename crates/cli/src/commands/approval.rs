@@ -143,7 +143,7 @@ fn release(plan: &Plan) -> Option<Release> {
 /// start it without them.
 ///
 /// Returns `false`, leaving the plan pending, on `--detach`, `--timeout` or Ctrl-C.
-pub async fn wait_for_approval(
+pub(crate) async fn wait_for_approval(
     session: &Session,
     id: &str,
     refused: &ErrorResponse,

@@ -123,7 +123,7 @@ async fn is_drained(session: &Session, node: &str) -> Result<bool, Failure> {
 }
 
 /// Builds the plan request for a drain.
-pub fn drain_request(node: &str, duration: Millis, strategy: Value) -> CreatePlan {
+pub(crate) fn drain_request(node: &str, duration: Millis, strategy: Value) -> CreatePlan {
     CreatePlan {
         nodes: Some(vec![node.to_owned()]),
         ttl: Some(duration.to_string()),
@@ -160,7 +160,7 @@ pub async fn undrain(session: &Session, node: &str) -> CommandResult {
 }
 
 /// Renders the message that the node is drained and its host is ready for maintenance.
-pub fn drained_report(plan: &Plan) -> Vec<String> {
+pub(crate) fn drained_report(plan: &Plan) -> Vec<String> {
     let names: Vec<&str> = plan.nodes.iter().map(|node| node.node.as_str()).collect();
     let (names, remaining) = (
         names.join(", "),

@@ -28,7 +28,7 @@ use crate::output::{Column, columns};
 use crate::{CommandResult, Session, output};
 
 /// A summary of an export whose records have been verified.
-pub struct VerifiedExport {
+pub(crate) struct VerifiedExport {
     pub count: u64,
     pub first: JournalCursor,
     pub last: JournalCursor,
@@ -42,7 +42,7 @@ pub struct VerifiedExport {
 }
 
 /// A completed state snapshot that was found in an export.
-pub struct ExportedSnapshot {
+pub(crate) struct ExportedSnapshot {
     pub snapshot: SnapshotId,
     /// The digest of the cluster state.
     pub state_digest: Digest,
@@ -54,14 +54,14 @@ pub struct ExportedSnapshot {
 
 /// The first line of a cluster-state backup. A journal export follows it.
 #[derive(Serialize, Deserialize)]
-pub struct BackupHeader {
+pub(crate) struct BackupHeader {
     pub backup: Records,
 }
 
 const VERIFIED: &[Column<JournalVerification>] = columns![JournalVerification: "node" node,];
 
 /// Asks the connected member to verify its own journal, and prints the result.
-pub async fn verify_on_member(session: &Session) -> CommandResult {
+pub(crate) async fn verify_on_member(session: &Session) -> CommandResult {
     let verification: JournalVerification = session.client.verify_journal().await?;
     let JournalVerification {
         node,
@@ -90,7 +90,7 @@ pub async fn verify_on_member(session: &Session) -> CommandResult {
 ///
 /// The outer error means that the file cannot be read. The inner error describes a failed
 /// verification.
-pub fn verify_export(
+pub(crate) fn verify_export(
     path: &Path,
     wanted: &[Digest],
 ) -> Result<Result<VerifiedExport, String>, Failure> {

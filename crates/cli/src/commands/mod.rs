@@ -7,7 +7,7 @@ pub(crate) mod cache;
 pub(crate) mod can_stop;
 pub(crate) mod cluster;
 pub(crate) mod compat;
-pub mod context;
+pub(crate) mod context;
 pub(crate) mod drain;
 pub(crate) mod edit;
 mod findings;

@@ -22,7 +22,7 @@ const COPIES: &[Column<DataCopy>] = &[
     ("SIZE", |copy| size(&Some(copy.bytes))),
 ];
 
-pub async fn list_copies(session: &Session, node: &str) -> Result<(), Failure> {
+pub(crate) async fn list_copies(session: &Session, node: &str) -> Result<(), Failure> {
     let response = fetch_copies(session, node).await?;
     match session.globals.output {
         Format::Table if response.copies.is_empty() => note!("{node} has no copies"),
@@ -42,7 +42,11 @@ pub async fn delete_copy(session: &Session, node: &str, id: &CopyId) -> Result<(
 }
 
 /// Describes a copy for a confirmation prompt. Fails if the node does not have it.
-pub async fn describe_copy(session: &Session, node: &str, id: &CopyId) -> Result<String, Failure> {
+pub(crate) async fn describe_copy(
+    session: &Session,
+    node: &str,
+    id: &CopyId,
+) -> Result<String, Failure> {
     let DataCopies { copies } = fetch_copies(session, node).await?;
     let Some(copy) = copies.iter().find(|copy| copy.id == *id) else {
         return Err(Failure::NotConfirmed(format!(
@@ -69,13 +73,13 @@ pub async fn acknowledge_loss(session: &Session, node: &str) -> Result<(), Failu
 }
 
 /// Formats a node's losses as a table cell.
-pub fn describe_losses(losses: &[LostData]) -> String {
+pub(crate) fn describe_losses(losses: &[LostData]) -> String {
     let losses: Vec<String> = losses.iter().map(ToString::to_string).collect();
     output::cell(&(!losses.is_empty()).then(|| losses.join("; ")))
 }
 
 /// Formats the names of data models as a table cell.
-pub fn describe_models(models: &BTreeSet<String>) -> String {
+pub(crate) fn describe_models(models: &BTreeSet<String>) -> String {
     output::cell(&(!models.is_empty()).then_some(models))
 }
 

@@ -374,13 +374,13 @@ pub fn print(session: &Session, response: &impl Serialize, plan: &Plan) {
     }
 }
 
-pub fn print_response(session: &Session, response: &PlanResponse) {
+pub(crate) fn print_response(session: &Session, response: &PlanResponse) {
     print(session, response, &response.plan);
     output::warn_if_stale(response.stale_ms);
 }
 
 /// Prints the response to a write, which contains either the whole plan or only its ID.
-pub fn print_write_response(session: &Session, response: &PlanWriteResponse) {
+pub(crate) fn print_write_response(session: &Session, response: &PlanWriteResponse) {
     const ID: &[Column<PlanId>] = &[("plan", |id| output::cell(id))];
     match &response.plan {
         PlanRef::Whole(plan) => print(session, response, plan),
@@ -410,7 +410,10 @@ pub async fn resume(
 
 /// Prints the result of a change to a plan: the cluster's status for table output, and the plan for
 /// other formats.
-pub async fn print_outcome(session: &Session, response: &PlanWriteResponse) -> CommandResult {
+pub(crate) async fn print_outcome(
+    session: &Session,
+    response: &PlanWriteResponse,
+) -> CommandResult {
     if session.globals.output == Format::Table {
         return status::status(session, false).await;
     }
@@ -432,7 +435,10 @@ async fn list(session: &Session, status: Option<String>, limit: Option<usize>) -
 
 /// Returns the given plan ID. Defaults to the active plan, or else the newest, and fails if several
 /// plans are active.
-pub async fn resolve_id(session: &Session, plan_id: Option<String>) -> Result<String, Failure> {
+pub(crate) async fn resolve_id(
+    session: &Session,
+    plan_id: Option<String>,
+) -> Result<String, Failure> {
     if let Some(plan_id) = plan_id {
         return Ok(plan_id);
     }
@@ -451,7 +457,7 @@ pub async fn resolve_id(session: &Session, plan_id: Option<String>) -> Result<St
 }
 
 /// Returns the first active plan, or else the newest. Returns `None` if no plan exists.
-pub async fn active_or_newest(
+pub(crate) async fn active_or_newest(
     session: &Session,
     cluster: &Cluster,
 ) -> Result<Option<Plan>, Failure> {

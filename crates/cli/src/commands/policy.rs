@@ -154,7 +154,7 @@ fn format_repository(repository: &Option<String>) -> String {
 }
 
 /// Formats whether a release would be rolled automatically, followed by a list of the reasons.
-pub fn format_activation(activation: &Activation) -> String {
+pub(crate) fn format_activation(activation: &Activation) -> String {
     let decision_label = match activation.decision {
         ActivationDecision::Allow => "now",
         ActivationDecision::Defer => "later",

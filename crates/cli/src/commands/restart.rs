@@ -67,7 +67,7 @@ fn login_warning(models: &[String], node: &str) -> Option<String> {
 }
 
 /// Describes the restart for the confirmation prompt, or returns the reasons that it cannot start.
-pub fn describe_preview(preview: &Preview) -> Result<String, String> {
+pub(crate) fn describe_preview(preview: &Preview) -> Result<String, String> {
     let blockers = blocking_reasons(preview);
     if !blockers.is_empty() {
         let why = blockers.join("\n  ");

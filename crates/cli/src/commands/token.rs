@@ -137,7 +137,7 @@ fn public_key(path: &Path) -> Result<Base64, Failure> {
 
 /// Prints a new token. With table output, only the secret goes to stdout, so that it can be
 /// redirected to a file.
-pub fn print_secret(session: &Session, created: &TokenMade) {
+pub(crate) fn print_secret(session: &Session, created: &TokenMade) {
     if session.globals.output != Format::Table {
         output::print_fields(session.globals.output, created, created, CREATED);
         return;

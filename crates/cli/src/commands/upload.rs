@@ -23,7 +23,7 @@ use crate::Session;
 use crate::exit::Failure;
 
 /// The location and digests of an uploaded release.
-pub struct UploadedRelease {
+pub(crate) struct UploadedRelease {
     /// The URL that hosts fetch the release from.
     pub url: String,
     /// SHA-256 of the binary.
@@ -34,7 +34,7 @@ pub struct UploadedRelease {
 
 /// Uploads a release without recording its version in the cluster state. The caller refers to it by
 /// the returned URL.
-pub async fn upload_file(
+pub(crate) async fn upload_file(
     session: &Session,
     file: PathBuf,
     version: &str,
@@ -43,7 +43,7 @@ pub async fn upload_file(
 }
 
 /// Uploads a release and records its version, so that a later `roll VERSION` finds it.
-pub async fn upload_and_record(
+pub(crate) async fn upload_and_record(
     session: &Session,
     file: PathBuf,
     version: &str,

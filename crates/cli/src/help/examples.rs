@@ -76,7 +76,7 @@ const EXAMPLES: &[&str] = &[
 ];
 
 /// Returns the examples of the command at `path`. A group shows those of all its commands.
-pub fn for_command(path: &str) -> Vec<&'static str> {
+pub(crate) fn for_command(path: &str) -> Vec<&'static str> {
     let prefix = format!("{path} ");
     let belongs = |example: &&str| *example == path || example.starts_with(&prefix);
     EXAMPLES.iter().copied().filter(belongs).collect()

@@ -22,6 +22,6 @@ pub fn completions(shell: Shell) -> String {
 }
 
 /// Writes a page for each visible command, such as `aegis-updates-roll.1`.
-pub fn man_pages(directory: &Path) -> io::Result<()> {
+pub(crate) fn man_pages(directory: &Path) -> io::Result<()> {
     clap_mangen::generate_to(super::command(Detail::All), directory)
 }

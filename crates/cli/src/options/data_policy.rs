@@ -69,7 +69,7 @@ pub async fn rehearse(session: &Session, mut body: CreatePlan) -> CommandResult 
 ///
 /// A host normally buffers the writes that peers replicate to it during a restart. If the update
 /// accepted losing them because a host cannot do that, the rollback must accept it too.
-pub fn rollback_flags(plan: &Plan) -> String {
+pub(crate) fn rollback_flags(plan: &Plan) -> String {
     match &plan.data_policy {
         Some(policy) if policy.accepts(REPLICATED_WRITES) => {
             format!(" --accept-loss {REPLICATED_WRITES}")

@@ -1,5 +1,5 @@
 //! Groups of flags that several commands share.
 
 pub mod data_policy;
-pub mod node_selector;
+pub(crate) mod node_selector;
 pub mod strategy;

@@ -8,7 +8,7 @@ use aegis_updates_core::plans::spec::Kind;
 use clap::Args;
 
 #[derive(Debug, Args)]
-pub struct NodeSelector {
+pub(crate) struct NodeSelector {
     /// Select these nodes, separated by commas [default: all]
     #[arg(long, value_delimiter = ',', value_name = "NODE")]
     nodes: Option<Vec<String>>,
@@ -22,7 +22,7 @@ pub struct NodeSelector {
 
 impl NodeSelector {
     /// Returns a plan request for the selected nodes, with defaults for everything else.
-    pub fn into_request(self, kind: Kind) -> CreatePlan {
+    pub(crate) fn into_request(self, kind: Kind) -> CreatePlan {
         CreatePlan {
             nodes: self.nodes,
             scope: self.scope,

@@ -16,7 +16,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 #[derive(Debug, Clone, Default, Args, Serialize)]
-pub struct StrategyArgs {
+pub(crate) struct StrategyArgs {
     /// Allow this many nodes to be down at once: a number, a percentage or auto
     ///
     /// A percentage, such as 25%, applies to the whole cluster and is at least one node. `auto`
@@ -99,7 +99,7 @@ pub struct StrategyArgs {
 
 /// The strategy flags of an update, including those that a restart or a drain does not take.
 #[derive(Debug, Clone, Default, Args, Serialize)]
-pub struct ReleaseStrategyArgs {
+pub(crate) struct ReleaseStrategyArgs {
     /// Allow a version older than the running one
     #[arg(long)]
     allow_downgrade: bool,
@@ -115,7 +115,7 @@ pub struct ReleaseStrategyArgs {
 }
 
 #[derive(Debug, Clone, Default, Args, Serialize)]
-pub struct DeadlineArgs {
+pub(crate) struct DeadlineArgs {
     /// Require a node to stay healthy this long before moving on
     #[arg(long, value_name = "DURATION")]
     soak: Option<Millis>,
@@ -153,7 +153,7 @@ pub struct DeadlineArgs {
 
 /// Returns the default value of a strategy field, spelled as on the command line. Returns `None`
 /// unless the default is a string or a number.
-pub fn default_of(field: &str) -> Option<String> {
+pub(crate) fn default_of(field: &str) -> Option<String> {
     let defaults = serde_json::to_value(Strategy::default()).ok()?;
     let deadlines = defaults.get("deadlines").and_then(|inner| inner.get(field));
     match deadlines.or_else(|| defaults.get(field))? {

@@ -10,7 +10,7 @@ use crate::Session;
 use crate::exit::Failure;
 
 /// Asks a yes/no question. Returns an error unless the user answers yes.
-pub fn yes_no(session: &Session, question: &str) -> Result<(), Failure> {
+pub(crate) fn yes_no(session: &Session, question: &str) -> Result<(), Failure> {
     if session.globals.yes {
         return Ok(());
     }
@@ -48,7 +48,7 @@ pub fn typed(skip_prompt: bool, warning: &str, name: &str) -> Result<(), Failure
 }
 
 /// Returns an error if stdin is not a terminal and `--yes` was not given.
-pub fn require_terminal_or_yes(session: &Session) -> Result<(), Failure> {
+fn require_terminal_or_yes(session: &Session) -> Result<(), Failure> {
     if session.globals.yes {
         Ok(())
     } else {

@@ -35,14 +35,19 @@ macro_rules! columns {
 pub(crate) use columns;
 
 /// Width available for a value in `print_fields`, next to the field names.
-pub const FIELD_WIDTH: usize = 78;
+pub(crate) const FIELD_WIDTH: usize = 78;
 /// Spaces between two columns.
 const GAP: usize = 2;
 /// Minimum width of the last column. Narrower text is harder to read than an overlong line.
 const LAST_COLUMN_MIN: usize = 18;
 
 /// Prints `list` as a table, or `response` as JSON or YAML. `-o name` prints the first column.
-pub fn print_rows<T>(format: Format, response: &impl Serialize, list: &[T], columns: &[Column<T>]) {
+pub(crate) fn print_rows<T>(
+    format: Format,
+    response: &impl Serialize,
+    list: &[T],
+    columns: &[Column<T>],
+) {
     match format {
         Format::Json | Format::Yaml => print_document(format, response),
         Format::Name => list.iter().for_each(|row| print_name(row, columns)),
@@ -78,7 +83,12 @@ fn table<T>(list: &[T], columns: &[Column<T>]) -> String {
 
 /// Prints one object with a line per non-null field, or `response` as JSON or YAML. `-o name`
 /// prints the first field.
-pub fn print_fields<T>(format: Format, response: &impl Serialize, item: &T, columns: &[Column<T>]) {
+pub(crate) fn print_fields<T>(
+    format: Format,
+    response: &impl Serialize,
+    item: &T,
+    columns: &[Column<T>],
+) {
     match format {
         Format::Json | Format::Yaml => print_document(format, response),
         Format::Name => print_name(item, columns),
@@ -117,7 +127,7 @@ pub fn value(response: &impl Serialize) -> Value {
 }
 
 /// Prints a response as JSON or YAML, in the API's success envelope.
-pub fn print_document(format: Format, response: &impl Serialize) {
+pub(crate) fn print_document(format: Format, response: &impl Serialize) {
     let document = value(&Success::new(response));
     if !report::hold_document(&document) {
         term::verbatim(&serialize(format, &document));
@@ -182,7 +192,7 @@ pub fn size(bytes: &Option<u64>) -> String {
 
 /// Warns that a response may be stale. A member sets `stale_ms` if it responds from its local
 /// state, which by default happens only if no leader is reachable.
-pub fn warn_if_stale(stale_ms: Option<u64>) {
+pub(crate) fn warn_if_stale(stale_ms: Option<u64>) {
     if let Some(age) = stale_ms {
         note!(
             "warning: no leader is reachable; showing this member's local state, which is {:.1} s old",

@@ -46,7 +46,7 @@ pub fn begin(format: Format) {
 }
 
 /// Makes `document` the command's result. Returns `false` if the caller has to print it.
-pub fn hold_document(document: &Value) -> bool {
+pub(crate) fn hold_document(document: &Value) -> bool {
     update(|report| report.document = document.as_object().cloned().unwrap_or_default())
 }
 

@@ -46,7 +46,7 @@ pub enum Permission {
 }
 
 /// The ID prefix under which a used join token is retained, so that its host can retry.
-pub const SPENT_PREFIX: &str = "spent/";
+pub(crate) const SPENT_PREFIX: &str = "spent/";
 /// The ID prefix of a join token that is not used up.
 pub const REUSABLE_PREFIX: &str = "reusable-join";
 

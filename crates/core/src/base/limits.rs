@@ -10,7 +10,7 @@
 use super::duration::Millis;
 
 /// The maximum length of a DNS label, so that a node name can also be a host name.
-pub const NAME_LENGTH_MAX: usize = 63;
+pub(crate) const NAME_LENGTH_MAX: usize = 63;
 /// The most that one log entry can advance run time, so that an outage barely counts against
 /// deadlines.
 pub const RUN_STEP_MAX: Millis = Millis(2_000);
@@ -48,16 +48,16 @@ pub const HARD_FORK_UNREACHABLE_AFTER: Millis = Millis::seconds(20);
 pub const STUCK_AFTER: Millis = Millis::seconds(30);
 /// Attempts at a leadership transfer. Three distinguish a slow voter from one that cannot take
 /// over.
-pub const HANDOFF_TRIES_MAX: u32 = 3;
+pub(crate) const HANDOFF_TRIES_MAX: u32 = 3;
 /// The most plans that may be created but not yet started.
 pub const PENDING_PLANS_MAX: usize = 5;
 /// The number of edits stored in a plan. The journal has all of them.
-pub const EDITS_KEPT: usize = 10;
+pub(crate) const EDITS_KEPT: usize = 10;
 /// Labels per node. They are stored in the node's row, which is rewritten at each step of its
 /// update.
 pub const LABELS_MAX: usize = 16;
 /// Unacknowledged losses in a node's row. The journal has all of them.
-pub const LOSSES_MAX: usize = 16;
+pub(crate) const LOSSES_MAX: usize = 16;
 /// A plan that is not started within this time expires.
 pub const PENDING_EXPIRY: Millis = Millis::seconds(7 * 86_400);
 /// How long a state snapshot may block writes. Members respond within milliseconds, and blocked
@@ -74,30 +74,30 @@ pub const DATABASE_BACKUP_MAX: Millis = Millis::seconds(20 * 60);
 pub const ADMIN_UNDO_WINDOW: Millis = Millis::seconds(7 * 86_400);
 /// Default number of identity epochs between automatic state snapshots. A snapshot takes
 /// milliseconds and lets old state be pruned.
-pub const SNAPSHOT_EVERY: u64 = 100;
+pub(crate) const SNAPSHOT_EVERY: u64 = 100;
 /// The most proposed state snapshots that may wait to start.
 pub const SNAPSHOTS_WAITING_MAX: usize = 10;
 /// The number of state snapshots retained. Each one proves the history before it, so older ones add
 /// nothing.
-pub const SNAPSHOTS_KEPT: usize = 20;
+pub(crate) const SNAPSHOTS_KEPT: usize = 20;
 /// How long a finished plan is retained so that it can be rolled back. After that, undoing it takes
 /// a new plan. Its history stays in the journal.
-pub const ROLLBACK_WINDOW: Millis = Millis::seconds(7 * 86_400);
+pub(crate) const ROLLBACK_WINDOW: Millis = Millis::seconds(7 * 86_400);
 /// The number of newest plans that are retained regardless of their age.
-pub const PLANS_KEPT: usize = 20;
+pub(crate) const PLANS_KEPT: usize = 20;
 /// The most plans retained for `ROLLBACK_WINDOW`. Hosts keep previous binaries for far fewer plans,
 /// so a higher limit would not help.
-pub const RECENT_PLANS_KEPT: usize = 50;
+pub(crate) const RECENT_PLANS_KEPT: usize = 50;
 /// A state snapshot is taken automatically after this many plans, so that memory use stays bounded
 /// even if no operator takes one.
-pub const SNAPSHOT_EVERY_PLANS: u64 = 50;
+pub(crate) const SNAPSHOT_EVERY_PLANS: u64 = 50;
 /// The most cache keys that have their own floor, the oldest version of a value that may still be
 /// served. Beyond this, the lowest floors are merged into one for all keys. That may refetch valid
 /// values, but never serves stale ones.
 pub const CACHE_FLOORS_MAX: usize = 10_000;
 pub const CACHE_KEY_LENGTH_MAX: usize = 255;
 /// How long an approval is valid: long enough to span a weekend, but not to start a forgotten plan.
-pub const APPROVAL_TTL: Millis = Millis::seconds(4 * 86_400);
+pub(crate) const APPROVAL_TTL: Millis = Millis::seconds(4 * 86_400);
 /// The most idempotency keys that the cluster stores.
 pub const REQUEST_KEYS_MAX: usize = 10_000;
 /// The most idempotency keys per principal. This is more than an operator or a script uses in a
@@ -105,7 +105,7 @@ pub const REQUEST_KEYS_MAX: usize = 10_000;
 pub const REQUEST_KEYS_PER_PRINCIPAL_MAX: usize = 2_000;
 pub const REQUEST_KEY_LENGTH_MAX: usize = 255;
 /// How long an idempotency key is stored.
-pub const REQUEST_KEY_TTL: Millis = Millis::seconds(86_400);
+pub(crate) const REQUEST_KEY_TTL: Millis = Millis::seconds(86_400);
 pub const REASON_LENGTH_MAX: usize = 1_000;
 /// A release repository's metadata must fit in one log entry. This is enough for a thousand
 /// releases.
@@ -126,7 +126,7 @@ pub const CLOCK_SKEW_MAX: Millis = Millis(10_000);
 pub const CACHE_BARRIER_MAX: Millis = Millis::seconds(10);
 /// The number of uploaded releases recorded in the cluster state. Hosts keep the files of fewer
 /// uploads than this.
-pub const UPLOADS_MAX: u64 = 16;
+pub(crate) const UPLOADS_MAX: u64 = 16;
 /// The size limit of a request that restores a cluster-state backup. Full token and cache tables
 /// need about half of this, and it stays below the limit of a Raft request.
 pub const BACKUP_SIZE_MAX: usize = 24 << 20;

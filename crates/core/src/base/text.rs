@@ -109,7 +109,7 @@ pub fn quote_log(lines: &[String]) -> Option<String> {
     (!lines.is_empty()).then(|| format!("{LOG_START}{}{LOG_END}", lines.join(LOG_SEPARATOR)))
 }
 
-pub fn quotes_log(message: &str) -> bool {
+pub(crate) fn quotes_log(message: &str) -> bool {
     message.contains(LOG_START)
 }
 

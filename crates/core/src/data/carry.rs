@@ -91,7 +91,7 @@ impl MemoryState {
     }
 
     /// Whether the running process has stored secrets.
-    pub fn is_in_use(&self) -> bool {
+    pub(crate) fn is_in_use(&self) -> bool {
         self.run
             .is_some_and(|run| self.written_since_start_of(run).is_some())
     }

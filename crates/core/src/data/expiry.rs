@@ -47,7 +47,7 @@ pub fn unusable(copies: &[CopyInfo], reachable: Reachable, retained: &Retained) 
 }
 
 /// Returns when a copy expires by age, if it does.
-pub fn expires_unix_ms(copy: &CopyInfo, retained: &Retained) -> Option<u64> {
+pub(crate) fn expires_unix_ms(copy: &CopyInfo, retained: &Retained) -> Option<u64> {
     match retained.get(&copy.id) {
         Some(until_ms) => *until_ms,
         None => (copy.kind == CopyKind::Replaced)
@@ -56,7 +56,7 @@ pub fn expires_unix_ms(copy: &CopyInfo, retained: &Retained) -> Option<u64> {
 }
 
 /// Whether the copy may be deleted early to make room, because it holds nothing that was lost.
-pub fn is_spare(copy: &CopyInfo, retained: &Retained) -> bool {
+pub(crate) fn is_spare(copy: &CopyInfo, retained: &Retained) -> bool {
     (copy.kind == CopyKind::Converted
         || copy.kind == CopyKind::Replaced && copy.id.number().is_some())
         && !retained.contains_key(&copy.id)

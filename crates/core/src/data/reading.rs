@@ -274,7 +274,7 @@ pub fn merge(mut first: Vec<Loss>, second: Vec<Loss>) -> Vec<Loss> {
     first
 }
 
-pub fn models_of(losses: &[Loss]) -> BTreeSet<String> {
+pub(crate) fn models_of(losses: &[Loss]) -> BTreeSet<String> {
     losses.iter().map(|loss| loss.model.clone()).collect()
 }
 

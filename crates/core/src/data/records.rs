@@ -97,7 +97,7 @@ pub struct Pending {
 }
 
 /// Whether clients have been shut out from the time of one fence to that of the other.
-pub fn is_unbroken(then: Option<&Fence>, now: Option<&Fence>) -> bool {
+pub(crate) fn is_unbroken(then: Option<&Fence>, now: Option<&Fence>) -> bool {
     then.is_some() && then == now
 }
 

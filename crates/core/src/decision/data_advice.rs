@@ -28,9 +28,9 @@ use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::State;
 
 /// The code of the wait for a node that is out of rotation because it lacks data.
-pub const DATA_MISSING: &str = "data_missing";
+const DATA_MISSING: &str = "data_missing";
 /// The code of the wait for a loss that no operator has acknowledged.
-pub const DATA_LOST: &str = "data_lost";
+const DATA_LOST: &str = "data_lost";
 
 /// Puts the waits for missing and lost data before all others. No plan or other wait hides them.
 pub(super) fn add_waits(state: &State, view: &ClusterView, waits: &mut Vec<Wait>) {

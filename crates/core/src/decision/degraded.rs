@@ -16,7 +16,7 @@ use crate::state_machine::validation::check_budget;
 const DRIFT_FLAG: &str = " --allow-drift";
 
 /// Adds the flags to each suggested command that starts an update or a restart.
-pub fn add_flags(state: &State, view: &ClusterView, waits: &mut [Wait]) {
+pub(crate) fn add_flags(state: &State, view: &ClusterView, waits: &mut [Wait]) {
     let strategy = strategy(state, view);
     let is_accepted = can_start_plan(state, view);
     for wait in waits {
@@ -51,7 +51,7 @@ fn includes_drift(state: &State, command: &str) -> bool {
 
 /// Returns whether the cluster accepts an update or a restart with these flags. Below cluster
 /// version 3, it does not if the nodes without a slot are too few to form a majority of the voters.
-pub fn can_start_plan(state: &State, view: &ClusterView) -> bool {
+pub(crate) fn can_start_plan(state: &State, view: &ClusterView) -> bool {
     check_budget(state, &strategy(state, view)).is_ok()
 }
 

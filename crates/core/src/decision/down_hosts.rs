@@ -20,7 +20,7 @@ use crate::state_machine::settle::needs_rollback;
 use crate::state_machine::state::State;
 
 /// The code of the wait for a marked host that has returned.
-pub const RETURNED: &str = "host_returned";
+const RETURNED: &str = "host_returned";
 
 /// Removes the mark of a node that is back on a current release, or skips an absent node that a
 /// rollback would wait for.
@@ -108,7 +108,7 @@ fn withdrawn_release(state: &State, plan: &Plan) -> Option<Digest> {
 }
 
 /// Describes a marked host that is still unreachable.
-pub fn absent_wait(node: &NodeName, MarkedDown { by, reason }: &MarkedDown) -> Wait {
+pub(crate) fn absent_wait(node: &NodeName, MarkedDown { by, reason }: &MarkedDown) -> Wait {
     let detail = format!("{node} was marked down by {by}: {reason}");
     Wait::needs_operator("marked_down", node, detail)
         .then("when its host returns, it stays out of rotation until it runs the cluster's release")
@@ -116,7 +116,12 @@ pub fn absent_wait(node: &NodeName, MarkedDown { by, reason }: &MarkedDown) -> W
 }
 
 /// Describes a marked host that has returned. `remedies` would change its release.
-pub fn returned_wait(state: &State, node: &Node, sample: &Sample, remedies: Vec<Help>) -> Wait {
+pub(crate) fn returned_wait(
+    state: &State,
+    node: &Node,
+    sample: &Sample,
+    remedies: Vec<Help>,
+) -> Wait {
     let name = &node.name;
     let version = sample.version.as_deref().unwrap_or("another release");
     let detail = format!("{name} is back but runs {version}, so it stays out of rotation");
@@ -135,7 +140,7 @@ pub fn returned_wait(state: &State, node: &Node, sample: &Sample, remedies: Vec<
 }
 
 /// Offers `node mark-down` wherever a wait offers to remove a lost host, if it would be accepted.
-pub fn suggest_mark_down(state: &State, view: &ClusterView, waits: &mut [Wait]) {
+pub(crate) fn suggest_mark_down(state: &State, view: &ClusterView, waits: &mut [Wait]) {
     if state.head.version < Cluster::SECOND {
         return;
     }

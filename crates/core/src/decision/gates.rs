@@ -66,7 +66,7 @@ pub fn for_rollback(
 }
 
 /// Checks that the other databases can do without this one. It runs before every grant and permit.
-pub fn other_databases(
+pub(crate) fn other_databases(
     state: &State,
     view: &ClusterView,
     plan: &Plan,
@@ -97,7 +97,7 @@ pub fn evidence(view: &ClusterView) -> Vec<Evidence> {
 }
 
 /// Checks that a majority of the voters acknowledged this leader recently.
-pub fn quorum_acknowledged(view: &ClusterView) -> Result<(), BlockedGate> {
+pub(crate) fn quorum_acknowledged(view: &ClusterView) -> Result<(), BlockedGate> {
     match view.quorum_ack_age {
         Some(age) if age <= QUORUM_ACK_AGE_MAX => Ok(()),
         Some(age) => Err(BlockedGate::new(

@@ -112,7 +112,11 @@ fn check_remaining(voters: &[(&str, bool)], needed: usize) -> Result<(), Blocked
 }
 
 /// Returns the node whose database is this member. A host remembers the ID while it is down.
-pub fn node_of<'a>(state: &'a State, view: &ClusterView, member: &GroupMember) -> Option<&'a Node> {
+pub(crate) fn node_of<'a>(
+    state: &'a State,
+    view: &ClusterView,
+    member: &GroupMember,
+) -> Option<&'a Node> {
     state.nodes.values().find(|node| {
         let replication = view
             .fresh_sample(&node.name)
@@ -122,7 +126,7 @@ pub fn node_of<'a>(state: &'a State, view: &ClusterView, member: &GroupMember) -
 }
 
 /// Warns that a group of two voters loses its quorum in any plan.
-pub fn two_voter_warning(view: &ClusterView) -> Option<String> {
+pub(crate) fn two_voter_warning(view: &ClusterView) -> Option<String> {
     let mut lists = view
         .groups()
         .filter_map(|(_, group)| group.members.as_ref()?.as_ref().ok());

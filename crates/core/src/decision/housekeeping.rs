@@ -26,7 +26,7 @@ use crate::state_machine::state::State;
 
 /// Returns a revert for a node whose plan no longer wants its current work. A node can be reverted
 /// only before its commit point, at which the leader permits its restart.
-pub fn revert_unwanted(state: &State) -> Option<Command> {
+pub(crate) fn revert_unwanted(state: &State) -> Option<Command> {
     let has_unwanted_work = |node: &&Node| {
         let Some(intent) = node.intent.as_ref().filter(|_| node.result.is_none()) else {
             return false;
@@ -68,7 +68,7 @@ fn is_in_progress(plan: &Plan, node: &Node, goal: &Goal) -> bool {
 
 /// Returns the command for the first failure found in `plan`: a loss of quorum, or a node that is
 /// unhealthy, overdue or unreachable.
-pub fn failure_due(state: &State, view: &ClusterView, plan: &Plan) -> Option<Command> {
+pub(crate) fn failure_due(state: &State, view: &ClusterView, plan: &Plan) -> Option<Command> {
     // Declare a loss of quorum only once: not if it has already scheduled a rollback or paused the
     // plan.
     if plan.rollback_notice_until_run_ms.is_none()
@@ -227,7 +227,7 @@ fn fail_if_overdue(
 
 /// Records that a host in an active plan became unreachable or reachable again. Each change is
 /// recorded once.
-pub fn record_reachability(state: &State, view: &ClusterView) -> Option<Command> {
+pub(crate) fn record_reachability(state: &State, view: &ClusterView) -> Option<Command> {
     state.active_plans().find_map(|plan| {
         let mut host = sorted_lookup(&view.hosts);
         plan.nodes.iter().find_map(|(node, progress)| {
@@ -288,7 +288,7 @@ fn fail(plan: &Plan, node: &Node, class: Class, detail: String) -> Command {
 }
 
 /// Returns the host's own timeout for `step`, if it is a step whose failure leads to a rollback.
-pub fn step_timeout(plan: &Plan, node: &Node, step: Step) -> Option<Millis> {
+pub(crate) fn step_timeout(plan: &Plan, node: &Node, step: Step) -> Option<Millis> {
     let triggers_rollback = matches!(step, Step::Restarting | Step::Verifying | Step::Rejoining);
     let (_, base_timeout, _) = step_limits(&plan.strategy, Some(step));
     triggers_rollback.then(|| {

@@ -43,7 +43,7 @@ enum RemedyRank {
 
 /// Returns the best remedies. `node_binaries` maps each node to the binary that it runs or would
 /// start. If `affected` is set, only remedies that change that node's binary are considered.
-pub fn suggest(
+pub(crate) fn suggest(
     state: &State,
     node_binaries: &BTreeMap<&NodeName, Digest>,
     affected: Option<&NodeName>,

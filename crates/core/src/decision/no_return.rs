@@ -43,7 +43,7 @@ pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
 
 /// Blocks a rollback to a version that any member reports as too old. The host checks this too, but
 /// cannot while its own database is down.
-pub fn check_rollback(view: &ClusterView, node: &Node) -> Result<(), BlockedGate> {
+pub(crate) fn check_rollback(view: &ClusterView, node: &Node) -> Result<(), BlockedGate> {
     let intent = node
         .intent
         .as_ref()

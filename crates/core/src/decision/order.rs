@@ -27,7 +27,7 @@ pub fn update_order<'a>(
 }
 
 /// Returns the node that is first in update order, without sorting. `nodes` must be in name order.
-pub fn first_to_update<'a>(
+pub(crate) fn first_to_update<'a>(
     view: &ClusterView,
     order: Order,
     nodes: impl Iterator<Item = &'a Node>,
@@ -66,7 +66,7 @@ fn rank<'a>(
 
 /// Returns the named nodes in rollback order: unhealthy nodes first, the leader's node last, and
 /// otherwise the most recently changed first.
-pub fn rollback_order<'a>(
+pub(crate) fn rollback_order<'a>(
     state: &'a State,
     view: &ClusterView,
     plan: &Plan,

@@ -41,7 +41,7 @@ pub fn wait(state: &State, view: &ClusterView) -> Option<Wait> {
 
 /// Marks each wait for a host as needing an operator once the host has been unreachable for
 /// `STUCK_AFTER`. A rollback has no timeout that would pause it, so it would otherwise never alert.
-pub fn escalate_stuck_waits(view: &ClusterView, waits: &mut [Wait]) {
+pub(crate) fn escalate_stuck_waits(view: &ClusterView, waits: &mut [Wait]) {
     let is_dead = |name: NodeName| {
         let host = view.hosts.get(&name);
         !is_reachable(view, &name) && host.is_some_and(|host| host.unreachable_for > STUCK_AFTER)

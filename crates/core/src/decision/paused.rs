@@ -72,7 +72,7 @@ fn is_unreachable(view: &ClusterView, name: &NodeName) -> bool {
 }
 
 /// Returns whether skipping this unreachable node is enough for the plan to continue or end.
-pub fn can_continue_without(
+pub(crate) fn can_continue_without(
     state: &State,
     view: &ClusterView,
     plan: &Plan,

@@ -17,7 +17,7 @@ use crate::state_machine::state::State;
 
 /// Returns a `RecordQuorumLoss` command once too many databases have been down for longer than the
 /// grace period. Rollback and drain plans are exempt, because they cannot be rolled back.
-pub fn declare_loss(state: &State, view: &ClusterView, plan: &Plan) -> Option<Command> {
+pub(crate) fn declare_loss(state: &State, view: &ClusterView, plan: &Plan) -> Option<Command> {
     if !plan.can_roll_back() {
         return None;
     }
@@ -43,7 +43,7 @@ pub fn declare_loss(state: &State, view: &ClusterView, plan: &Plan) -> Option<Co
 }
 
 /// Blocks updates as soon as too many databases are down, without waiting for the grace period.
-pub fn check_database_quorum(
+pub(crate) fn check_database_quorum(
     state: &State,
     view: &ClusterView,
     plan: &Plan,

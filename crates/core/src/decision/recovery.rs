@@ -53,7 +53,7 @@ pub fn check_one_at_a_time(
 }
 
 /// Whether the node responds, and is unhealthy for a reason other than the plan's release.
-pub fn has_cluster_wide_symptom(
+pub(crate) fn has_cluster_wide_symptom(
     state: &State,
     view: &ClusterView,
     plan: &Plan,
@@ -66,7 +66,7 @@ pub fn has_cluster_wide_symptom(
 }
 
 /// Whether the plan repairs a cluster that has lost most of its nodes, and this is one of them.
-pub fn repairs(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -> bool {
+pub(crate) fn repairs(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -> bool {
     let is_out = |it: &Sample| !it.healthy || (node.slot.is_some() && (it.drained || !it.ready));
     plan.strategy.is_repair(state.nodes.len()) && view.fresh_sample(&node.name).is_some_and(is_out)
 }

@@ -16,7 +16,7 @@ use crate::state_machine::state::State;
 ///
 /// Slot holders are exempt, because the plan's `max_unavailable` allows them to be down. So is a
 /// member that is down and that an operator has excluded. `min_available` counts neither.
-pub fn check_others(
+pub(crate) fn check_others(
     state: &State,
     view: &ClusterView,
     plan: &Plan,
@@ -50,7 +50,7 @@ pub fn check_others(
 
 /// Checks that the role and progress of `candidate` are known before it is updated. A rollback
 /// omits this check, because it may be what repairs the member.
-pub fn check_candidate(view: &ClusterView, candidate: &Node) -> Result<(), BlockedGate> {
+pub(crate) fn check_candidate(view: &ClusterView, candidate: &Node) -> Result<(), BlockedGate> {
     serving_replica(view, &candidate.name)
         .map_or(Ok(()), |sample| check_caught_up(&candidate.name, sample))
 }

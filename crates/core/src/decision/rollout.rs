@@ -87,7 +87,7 @@ fn grant_checks(
 
 /// Returns whether the node has an unused grant that can no longer get a drain permit, because it
 /// is too old or from another term.
-pub fn is_grant_stale(state: &State, view: &ClusterView, node: &Node) -> bool {
+pub(crate) fn is_grant_stale(state: &State, view: &ClusterView, node: &Node) -> bool {
     let Some(grant_info) = node
         .intent
         .as_ref()
@@ -188,7 +188,12 @@ fn unexpected_health_error(
 
 /// Describes the wait for a host that is working on its node, including what happens if the
 /// database stays unhealthy.
-pub fn host_working_wait(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -> Wait {
+pub(crate) fn host_working_wait(
+    state: &State,
+    view: &ClusterView,
+    plan: &Plan,
+    node: &Node,
+) -> Wait {
     // The node is in an operator's drain: report when that ends.
     if plan.nodes.get(&node.name).is_some_and(Progress::is_drained) {
         let until = plan.drain_expiry.map_or(0, |until| until.run_ms);
@@ -268,7 +273,12 @@ pub fn host_working_wait(state: &State, view: &ClusterView, plan: &Plan, node: &
 
 /// Describes the wait for an unreachable host: how long it has lasted, and what the plan's strategy
 /// does next.
-pub fn unreachable_wait(state: &State, view: &ClusterView, plan: &Plan, name: &NodeName) -> Wait {
+pub(crate) fn unreachable_wait(
+    state: &State,
+    view: &ClusterView,
+    plan: &Plan,
+    name: &NodeName,
+) -> Wait {
     let unreachable_for = view
         .hosts
         .get(name)
@@ -301,7 +311,11 @@ pub fn is_reachable(view: &ClusterView, name: &NodeName) -> bool {
 }
 
 /// Returns a wait for each unreachable node, other than `candidate`, that holds a slot.
-pub fn unreachable_slot_holders(state: &State, view: &ClusterView, candidate: &Node) -> Vec<Wait> {
+pub(crate) fn unreachable_slot_holders(
+    state: &State,
+    view: &ClusterView,
+    candidate: &Node,
+) -> Vec<Wait> {
     let holders = state.other_slot_holders(&candidate.name);
     let unreachable_holders = holders.filter(|node| !is_reachable(view, &node.name));
     unreachable_holders

@@ -8,7 +8,7 @@ use crate::base::ids::{NodeName, PlanId};
 
 /// The command that replaces an irreversible release with a newer one when a rollback is
 /// impossible.
-pub const ROLL_FORWARD_COMMAND: &str = "aegis-updates roll VERSION --irreversible --instead";
+pub(crate) const ROLL_FORWARD_COMMAND: &str = "aegis-updates roll VERSION --irreversible --instead";
 /// The command that saves a join token in a file that only its owner can read.
 pub(super) const JOIN_TOKEN_COMMAND: &str = "(umask 077; aegis-updates cluster join-token > FILE)";
 

@@ -34,7 +34,7 @@ pub const OUT_OF_ROTATION: &str = "out_of_balancer";
 /// The code of the wait that reports why the last rollback failed.
 pub const ROLLBACK_FAILED: &str = "rollback_failed";
 
-pub fn not_leading() -> Wait {
+pub(crate) fn not_leading() -> Wait {
     let detail = "this member is not the leader, or was only just elected";
     Wait::new(WaitKind::Passing, "not_leading", None, detail)
         .then("the leader decides the next step")
@@ -69,14 +69,14 @@ pub fn no_quorum(unreachable: &[&str], why: Option<&str>) -> Wait {
 }
 
 /// `voter` is the only voter, whose host must be up.
-pub fn two_nodes(voter: &str) -> Wait {
+pub(crate) fn two_nodes(voter: &str) -> Wait {
     let detail =
         format!("a two-node cluster has one voter: no roll can run while {voter}'s host is down");
     Wait::new(WaitKind::Offer, "two_nodes", None, detail)
         .help("to add a third node, on its host", "aegis-updates adopt")
 }
 
-pub fn new_settings(nodes: &[&str]) -> Wait {
+pub(crate) fn new_settings(nodes: &[&str]) -> Wait {
     let names = format_names(nodes);
     let detail = format!("the next restart or roll applies changed settings to {names}");
     Wait::new(WaitKind::Offer, "new_settings", None, detail).help(
@@ -130,7 +130,7 @@ pub fn host_working(node: &NodeName, step: Option<Step>, health_error: Option<&s
 }
 
 /// The node runs the new release, but a check from its host's configuration file fails.
-pub fn host_check_failing(node: &NodeName, problem: &str) -> Wait {
+pub(crate) fn host_check_failing(node: &NodeName, problem: &str) -> Wait {
     Wait::transient("host_working", node, format!("{node} is serving, but {problem}"))
         .then(format!(
             "no other node is updated until this is resolved. The checks are defined in config.toml on {node}, which is reread for each attempt"
@@ -254,7 +254,7 @@ pub fn gates<'a>(
     })
 }
 
-pub fn slot_holder_unreachable(node: &NodeName) -> Wait {
+pub(crate) fn slot_holder_unreachable(node: &NodeName) -> Wait {
     let detail = format!("{node} became unreachable while a plan had it out of rotation");
     Wait::transient("slot_held_by_silent", node, detail)
         .then("the plan continues when that daemon is reachable again")
@@ -297,7 +297,7 @@ pub fn cancelling(plan: &Plan) -> Wait {
 
 /// Reports why the plan failed to roll back, if it did. The plan's own detail may only name the
 /// nodes, so a node's reason takes precedence.
-pub fn rollback_failed(plan: &Plan) -> Option<Wait> {
+pub(crate) fn rollback_failed(plan: &Plan) -> Option<Wait> {
     let is_rollback = plan.kind == Kind::Rollback;
     if plan.status != Status::Failed || !(is_rollback || plan.rollback.is_some()) {
         return None;
@@ -362,7 +362,7 @@ pub fn not_executed(plan: PlanId) -> Wait {
 }
 
 /// A pending plan cannot start until another plan ends.
-pub fn queued_behind(plan: PlanId, active_plan: PlanId) -> Wait {
+pub(crate) fn queued_behind(plan: PlanId, active_plan: PlanId) -> Wait {
     let detail = format!("{plan} was created and can be started after {active_plan} ends");
     let subject = Some(plan.to_string());
     Wait::new(WaitKind::Offer, "not_executed", subject, detail)
@@ -383,7 +383,7 @@ pub fn daemon_unreachable(node: &NodeName, is_serving: Option<bool>) -> Wait {
     Wait::needs_operator("daemon_silent", node, detail).help_unreachable_host(node)
 }
 
-pub fn state_diverged(node: &NodeName) -> Wait {
+pub(crate) fn state_diverged(node: &NodeName) -> Wait {
     let detail = format!("the cluster state on {node} has diverged from the other members");
     Wait::needs_operator("other_records", node, detail)
         .then("its disk may be damaged, so it should rejoin the cluster")
@@ -414,7 +414,7 @@ pub fn drifted(node: &NodeName, problem: &str) -> Wait {
 }
 
 /// `problem` is the host's own message, which includes the remedy.
-pub fn host_trouble(node: &NodeName, problem: &str) -> Wait {
+pub(crate) fn host_trouble(node: &NodeName, problem: &str) -> Wait {
     Wait::needs_operator("host_trouble", node, format!("{node}: {problem}"))
 }
 
@@ -426,7 +426,7 @@ pub fn out_of_rotation(node: &NodeName) -> Wait {
 
 /// `versions` describes which nodes run which version. `differs_by_scope` is set if each scope (a
 /// named group of nodes) runs one version, which is taken to be deliberate.
-pub fn mixed_versions(versions: &str, differs_by_scope: bool) -> Wait {
+pub(crate) fn mixed_versions(versions: &str, differs_by_scope: bool) -> Wait {
     let (kind, detail) = if differs_by_scope {
         (
             WaitKind::Offer,
@@ -440,7 +440,11 @@ pub fn mixed_versions(versions: &str, differs_by_scope: bool) -> Wait {
 }
 
 /// `blockers` are the reasons that the release will not be rolled automatically in `window`.
-pub fn release_available(version: &Version, window: Option<&Window>, blockers: &[Reason]) -> Wait {
+pub(crate) fn release_available(
+    version: &Version,
+    window: Option<&Window>,
+    blockers: &[Reason],
+) -> Wait {
     let detail = format!("release {version} is available");
     let wait = Wait::new(WaitKind::Offer, "released", None, detail);
     let reasons: Vec<String> = blockers.iter().map(ToString::to_string).collect();
@@ -545,7 +549,7 @@ pub fn held(detail: &str) -> Wait {
     )
 }
 
-pub fn admin_replacement(
+pub(crate) fn admin_replacement(
     Replacement {
         old, new, epoch, ..
     }: &Replacement,
@@ -587,7 +591,7 @@ pub fn describe_plan(plan: &Plan) -> String {
 
 /// Describes what a failed node is rolled back to: a version or, in a restart, its previous
 /// settings.
-pub fn describe_rollback_target(plan: &Plan) -> String {
+pub(crate) fn describe_rollback_target(plan: &Plan) -> String {
     match plan.kind {
         Kind::Restart => "the previous settings".to_owned(),
         Kind::Update | Kind::Drain | Kind::Rollback => previous_versions(plan),

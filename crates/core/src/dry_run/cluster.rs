@@ -27,7 +27,7 @@ const DECISIONS_MAX: usize = 100;
 const TICK_MS: u64 = 1_000;
 
 /// A message from a host to the leader.
-pub enum HostMessage {
+pub(crate) enum HostMessage {
     Report(Observation),
     Permit(Permit),
 }
@@ -141,7 +141,7 @@ impl Simulation {
     }
 
     /// Ends an outage when its time is over, by electing a reachable voter.
-    pub fn restore_quorum_if_due(&mut self) {
+    pub(crate) fn restore_quorum_if_due(&mut self) {
         let Some(until_ms) = self.no_quorum_until_ms else {
             return;
         };
@@ -161,7 +161,7 @@ impl Simulation {
     }
 
     /// Injects a loss of the leader or the quorum, once. Called when a database stops.
-    pub fn inject_member_fault(&mut self) {
+    pub(crate) fn inject_member_fault(&mut self) {
         // An election takes half a second, and a loss of quorum lasts a minute.
         let until_ms = match self.fault {
             Fault::LeaderLost => self.now_ms + 500,

@@ -74,7 +74,7 @@ impl Host {
 impl Simulation {
     /// Runs one time step of a host: completes a due effect and sends the inputs that the real
     /// daemon sends periodically.
-    pub fn step_host(&mut self, name: &NodeName) {
+    pub(crate) fn step_host(&mut self, name: &NodeName) {
         let (now_ms, is_isolated) = (self.now_ms, self.no_quorum_until_ms.is_some());
         let Some(host) = self.hosts.get_mut(name) else {
             return;

@@ -160,7 +160,7 @@ impl OthersHealthy {
     }
 
     /// Returns the nodes that the summary covers, or none if their digest does not match.
-    pub fn covered_nodes<'a>(
+    pub(crate) fn covered_nodes<'a>(
         &self,
         listed: &[Evidence],
         all_nodes: impl Iterator<Item = &'a NodeName>,

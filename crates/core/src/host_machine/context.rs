@@ -205,7 +205,7 @@ impl StepContext<'_> {
     }
 
     /// Requests a probe unless one is already pending.
-    pub fn request_probe(&mut self) {
+    pub(crate) fn request_probe(&mut self) {
         if !self.memory.probe_requested {
             self.memory.probe_requested = true;
             self.actions.push(Action::HealthProbe);
@@ -214,7 +214,7 @@ impl StepContext<'_> {
 
     /// Returns the latest probe if it started after the last effect ended. Otherwise requests a new
     /// one.
-    pub fn fresh_probe(&mut self) -> Option<HealthProbe> {
+    pub(crate) fn fresh_probe(&mut self) -> Option<HealthProbe> {
         let fresh = self
             .memory
             .probe
@@ -237,7 +237,7 @@ impl StepContext<'_> {
 
     /// Whether the load balancers can be assumed to follow the node's readiness, which has not
     /// changed since `since_ms`. That is so once all have acknowledged it, or after `max_wait`.
-    pub fn balancers_follow(&self, since_ms: u64, max_wait: Millis) -> bool {
+    pub(crate) fn balancers_follow(&self, since_ms: u64, max_wait: Millis) -> bool {
         let is_acknowledged = self.memory.balancers.is_some_and(|acknowledgement| {
             acknowledgement.ready == self.ledger.ready && acknowledgement.since_ms >= since_ms
         });
@@ -258,14 +258,14 @@ impl StepContext<'_> {
     }
 
     /// Modifies the current work, if there is any.
-    pub fn update_work(&mut self, change: impl FnOnce(&mut Work)) {
+    pub(crate) fn update_work(&mut self, change: impl FnOnce(&mut Work)) {
         if let Some(work) = &mut self.ledger.work {
             change(work);
         }
     }
 
     /// Moves to the next part of the current step.
-    pub fn next_part(&mut self) -> Flow {
+    pub(crate) fn next_part(&mut self) -> Flow {
         self.update_work(|work| {
             work.part = work.part.following();
             work.failed_attempts = 0;
@@ -275,7 +275,7 @@ impl StepContext<'_> {
     }
 
     /// Starts an effect whose result goes to `handle_work_result`.
-    pub fn run_for_work(&mut self, effect: Effect) -> Flow {
+    pub(crate) fn run_for_work(&mut self, effect: Effect) -> Flow {
         self.run_effect(EffectOwner::Work, effect)
     }
 }

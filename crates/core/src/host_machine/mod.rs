@@ -52,9 +52,9 @@
 //! | `isolation`, `fallback`, `restore` | Recovery without a plan, after losing quorum or a failed rollback |
 //! | `data_checks`, `data_loss` | Protection of client data |
 
-pub mod input;
+pub(crate) mod input;
 
-pub mod action;
+pub(crate) mod action;
 
 pub mod ledger;
 

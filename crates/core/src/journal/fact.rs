@@ -40,7 +40,7 @@ use crate::scopes::RollbackPreference;
 use crate::snapshots::Signed;
 
 /// The value of `SlotFreed::how` if an operator freed the slot, rather than the host's result.
-pub const RELEASED: &str = "released by an operator";
+pub(crate) const RELEASED: &str = "released by an operator";
 
 /// Converts the `about` clause of a fact into its plan and node.
 trait Subject<'a> {

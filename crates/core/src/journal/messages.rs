@@ -17,7 +17,7 @@ use crate::plans::window::Window;
 use crate::scopes::RollbackPreference;
 
 /// Describes the phase of a CA rotation. `None` means that it is complete.
-pub const fn describe_ca_phase(phase: Option<Phase>) -> &'static str {
+pub(crate) const fn describe_ca_phase(phase: Option<Phase>) -> &'static str {
     match phase {
         Some(Phase::Trust) => "CA rotation started",
         Some(Phase::Present) => "members are switching to certificates from the new CA",
@@ -50,7 +50,7 @@ pub fn detail_suffix(detail: &Option<String>) -> String {
 }
 
 /// Returns the sentence for a plan's detail that is stored as a code, and any other detail as it is.
-pub fn explain_code(detail: &str) -> &str {
+pub(crate) fn explain_code(detail: &str) -> &str {
     match detail {
         crate::plans::data_policy::REVIEW_PAUSE => {
             "the rehearsal found that a rollback would lose data"
@@ -59,7 +59,7 @@ pub fn explain_code(detail: &str) -> &str {
     }
 }
 
-pub fn describe_scope(
+pub(crate) fn describe_scope(
     scope: &NodeName,
     nodes: &BTreeSet<NodeName>,
     approvers: &BTreeSet<String>,
@@ -98,7 +98,7 @@ pub fn describe_schedule(window: Option<&Window>, cohorts: &BTreeSet<String>) ->
     )
 }
 
-pub fn describe_drain_end(node: &NodeName, after_ms: u64) -> String {
+pub(crate) fn describe_drain_end(node: &NodeName, after_ms: u64) -> String {
     match after_ms {
         0 => format!("the drain of {node} ends now"),
         _ => format!("the drain of {node} ends in {}", format_duration(after_ms)),
@@ -106,7 +106,7 @@ pub fn describe_drain_end(node: &NodeName, after_ms: u64) -> String {
 }
 
 /// Describes the purpose of a new plan.
-pub fn describe_plan_purpose(kind: Kind, version: Option<&str>) -> String {
+pub(crate) fn describe_plan_purpose(kind: Kind, version: Option<&str>) -> String {
     match kind {
         Kind::Update => format!("to roll {}", version.unwrap_or("a release")),
         Kind::Restart => "to restart the databases".to_owned(),
@@ -125,7 +125,7 @@ pub fn describe_step(node: &NodeName, step: Step) -> Option<String> {
 
 /// Describes a host's result. Failures return `None`, because the node's status change reports
 /// them.
-pub fn describe_result(
+pub(crate) fn describe_result(
     node: &NodeName,
     result: &str,
     detail: &Option<String>,
@@ -142,7 +142,11 @@ pub fn describe_result(
 
 /// Describes a node's new status in its plan. Returns `None` if a host's result already reports the
 /// change.
-pub fn describe_node_status(node: &NodeName, to: &str, detail: &Option<String>) -> Option<String> {
+pub(crate) fn describe_node_status(
+    node: &NodeName,
+    to: &str,
+    detail: &Option<String>,
+) -> Option<String> {
     let verb = match to {
         "Failed" => "failed",
         "NeedsOperator" => "needs an operator",
@@ -153,7 +157,7 @@ pub fn describe_node_status(node: &NodeName, to: &str, detail: &Option<String>) 
     Some(format!("{node} {verb}{}", detail_suffix(detail)))
 }
 
-pub fn describe_invalidation(keys: &[String], epoch: u64) -> String {
+pub(crate) fn describe_invalidation(keys: &[String], epoch: u64) -> String {
     match keys {
         [] => format!("all cache entries older than cache epoch {epoch} were invalidated"),
         [key] => format!("cache key {key} was invalidated at cache epoch {epoch}"),
@@ -175,7 +179,7 @@ pub fn names(nodes: &[NodeName]) -> String {
 
 /// Removes the announcement in `StoredText::rollback_notice` from a message, for display after the
 /// notice period has ended.
-pub fn without_rollback_notice(message: &str) -> String {
+pub(crate) fn without_rollback_notice(message: &str) -> String {
     message
         .replace("; everything is taken back unless it is paused", "")
         .replace(

@@ -21,7 +21,7 @@ pub const REVIEW_PAUSE: &str = "rollback_would_lose_data";
 
 const MODELS_MAX: usize = 32;
 /// The longest name of a data model.
-pub const MODEL_NAME_MAX: usize = 40;
+pub(crate) const MODEL_NAME_MAX: usize = 40;
 
 /// The data checks that a plan runs and the losses that it accepts. By default, every check runs
 /// and no loss is accepted.

@@ -26,7 +26,7 @@ pub fn is_newer(release: &Version, running: &str) -> bool {
 }
 
 /// Returns whether `release` is older than `running`. False if `running` cannot be parsed.
-pub fn is_older(release: &Version, running: &str) -> bool {
+pub(crate) fn is_older(release: &Version, running: &str) -> bool {
     parse_reported(running)
         .is_some_and(|running| release.cmp_precedence(&running) == Ordering::Less)
 }

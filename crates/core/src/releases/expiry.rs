@@ -8,7 +8,7 @@ use super::repository::Repository;
 use crate::base::duration::{Millis, format_duration};
 use crate::decision::wait_reasons::{Wait, WaitKind};
 
-pub const WARNING_PERIOD: Millis = Millis::seconds(30 * 86_400);
+const WARNING_PERIOD: Millis = Millis::seconds(30 * 86_400);
 const ROLES: [&str; 4] = ["root", "targets", "snapshot", "timestamp"];
 
 #[derive(Deserialize)]

@@ -10,7 +10,7 @@ use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor}
 const MAX_EXACT_INTEGER: u64 = 1 << 53;
 
 /// Deserializes successfully from any unambiguous JSON, and discards the content.
-pub struct StrictJson;
+pub(crate) struct StrictJson;
 
 impl<'de> Deserialize<'de> for StrictJson {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {

@@ -27,7 +27,7 @@ pub fn required_count(state: &State) -> usize {
 }
 
 /// Returns whether a new plan of this kind and strategy needs approval, where that is required.
-pub fn applies_to(state: &State, kind: Kind, strategy: &Strategy) -> bool {
+pub(crate) fn applies_to(state: &State, kind: Kind, strategy: &Strategy) -> bool {
     match kind {
         Kind::Update => true,
         Kind::Restart | Kind::Drain => {
@@ -48,7 +48,7 @@ fn needs_approval(state: &State, plan: &Plan) -> bool {
 }
 
 /// Returns whether the cluster settings or any scope require approvals.
-pub fn are_required(state: &State) -> bool {
+pub(crate) fn are_required(state: &State) -> bool {
     let mut scopes = state.scopes.values();
     required_count(state) > 0 || scopes.any(|scope| !scope.approvers.is_empty())
 }
@@ -103,7 +103,7 @@ pub fn check_creator(state: &State, creator: &Principal) -> Result<(), Refusal> 
 }
 
 /// Counts the approvers who have a valid token. Tokens that share a key count as one approver.
-pub fn count_approvers(state: &State) -> usize {
+pub(crate) fn count_approvers(state: &State) -> usize {
     let now = state.head.clock.wall_ms;
     let valid_tokens = state.tokens.values().filter(|token| token.is_valid_at(now));
     let keys: BTreeSet<_> = valid_tokens

@@ -84,7 +84,7 @@ pub fn record(
 
 /// Records a loss that no operator accepted, and pauses the node's update or restart so that no
 /// other node suffers the same loss. A rollback continues.
-pub fn record_loss(
+pub(crate) fn record_loss(
     state: &mut State,
     context: &mut Context<'_>,
     name: &NodeName,
@@ -123,7 +123,7 @@ pub fn record_loss(
 ///
 /// A node that an earlier plan left out of rotation holds a slot, so it appears to be in progress.
 /// Rolling it back would cause the very restart that the data checks rejected.
-pub fn is_only_staging(plan: &Plan) -> bool {
+pub(crate) fn is_only_staging(plan: &Plan) -> bool {
     let is_granted = |node: &Progress| {
         node.permitted
             || matches!(
@@ -135,7 +135,11 @@ pub fn is_only_staging(plan: &Plan) -> bool {
 }
 
 /// Ends a rehearsal-only plan in the entry that stages its last node, before any grant is possible.
-pub fn end_rehearsal(state: &mut State, _: &mut Context<'_>, plan: &Plan) -> Result<(), Refusal> {
+pub(crate) fn end_rehearsal(
+    state: &mut State,
+    _: &mut Context<'_>,
+    plan: &Plan,
+) -> Result<(), Refusal> {
     let is_rehearsal = plan
         .data
         .as_ref()
@@ -150,7 +154,7 @@ pub fn end_rehearsal(state: &mut State, _: &mut Context<'_>, plan: &Plan) -> Res
 
 /// Pauses a plan whose review is due in the entry that stages its last node, before any grant is
 /// possible.
-pub fn pause_for_review(
+pub(crate) fn pause_for_review(
     state: &mut State,
     context: &mut Context<'_>,
     plan: &Plan,

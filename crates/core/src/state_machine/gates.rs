@@ -326,7 +326,7 @@ pub fn membership(state: &State, plan: &Plan, node: &Node) -> Result<(), Blocked
 /// Otherwise a release that takes down its host would also take down the member that must decide to
 /// roll back. The check passes if there is no other voter, if a transfer has failed in this term,
 /// or if the node already holds a slot.
-pub fn check_leadership_transferred(
+pub(crate) fn check_leadership_transferred(
     state: &State,
     leader: Option<MemberId>,
     node: &Node,

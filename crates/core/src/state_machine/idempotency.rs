@@ -60,7 +60,12 @@ pub fn look_up(
 
 /// Stores the reply to an accepted write. Refusals are not stored, because they changed nothing and
 /// a retry may succeed.
-pub fn store_reply(state: &mut State, actor: &Principal, request: &RequestKey, reply: &Reply) {
+pub(crate) fn store_reply(
+    state: &mut State,
+    actor: &Principal,
+    request: &RequestKey,
+    reply: &Reply,
+) {
     state.requests.insert(Request {
         actor: actor.clone(),
         key: request.clone(),

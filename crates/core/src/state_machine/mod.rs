@@ -20,18 +20,18 @@
 pub mod apply;
 pub mod approvals;
 pub mod commands;
-pub mod data_checks;
+pub(crate) mod data_checks;
 pub mod gates;
 pub mod hold_gates;
-pub mod idempotency;
+pub(crate) mod idempotency;
 #[cfg(any(test, feature = "testing"))]
 pub mod invariants;
 pub mod managed_state;
-pub mod new_node;
+pub(crate) mod new_node;
 pub mod no_return;
 pub mod permits;
 pub mod persistence;
-pub mod plan_expiry;
+pub(crate) mod plan_expiry;
 mod plan_row;
 pub mod plan_start;
 pub mod preconditions;
@@ -41,10 +41,10 @@ pub mod refusal;
 pub mod restart;
 pub mod rollback_preference;
 pub mod scope_status;
-pub mod settle;
+pub(crate) mod settle;
 pub mod snapshots;
 pub mod state;
-pub mod stored_text;
+pub(crate) mod stored_text;
 pub mod submission;
 pub mod table;
 #[cfg(any(test, feature = "testing"))]

@@ -7,7 +7,7 @@ use crate::fleet::node::Node;
 use crate::fleet::observation::Database;
 
 /// The addresses and attributes that a host supplies when it forms or joins a cluster.
-pub struct NewNode<'a> {
+pub(crate) struct NewNode<'a> {
     /// The database's address.
     pub address: &'a str,
     /// The address of the daemon's HTTP API.
@@ -22,7 +22,12 @@ pub struct NewNode<'a> {
 }
 
 /// Adds the node to the state, with no work assigned and nothing known about its database.
-pub fn insert_node(state: &mut State, name: &NodeName, member: MemberId, new_node: &NewNode<'_>) {
+pub(crate) fn insert_node(
+    state: &mut State,
+    name: &NodeName,
+    member: MemberId,
+    new_node: &NewNode<'_>,
+) {
     // The incarnation increases each time the cluster is recovered from a single member.
     let incarnation = state
         .head

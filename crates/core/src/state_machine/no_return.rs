@@ -18,7 +18,7 @@ use crate::plans::version::is_newer;
 
 /// Marks an irreversible plan as past its point of no return. Called for each restart permit; does
 /// nothing during a rollback.
-pub fn mark_passed(plan: &mut Plan, context: &mut Context<'_>, node: &NodeName) {
+pub(crate) fn mark_passed(plan: &mut Plan, context: &mut Context<'_>, node: &NodeName) {
     if plan.is_irreversible() && plan.is_advancing() && !plan.past_point_of_no_return {
         plan.past_point_of_no_return = true;
         let (plan, node) = (plan.id, node.clone());

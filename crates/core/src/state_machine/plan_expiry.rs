@@ -13,7 +13,7 @@ pub const fn has_expired(plan: &Plan, now_wall_ms: u64) -> bool {
 
 /// Cancels the expired pending plans. Call it only after a command's checks have passed, because a
 /// refused command must change nothing.
-pub fn expire_pending(state: &mut State, context: &mut Context<'_>) {
+pub(crate) fn expire_pending(state: &mut State, context: &mut Context<'_>) {
     let now_wall_ms = state.head.clock.wall_ms;
     let expired = state
         .plans

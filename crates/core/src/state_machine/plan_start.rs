@@ -25,7 +25,7 @@ use crate::plans::spec::{Binary, Kind, Release};
 use crate::plans::strategy::Strategy;
 
 /// Adds a pending plan and returns its ID.
-pub fn add_plan(
+pub(crate) fn add_plan(
     state: &mut State,
     context: &mut Context<'_>,
     kind: Kind,
@@ -84,7 +84,7 @@ pub fn add_plan(
 }
 
 /// Sets a separate target binary for each node, as restart and rollback plans need.
-pub fn set_targets(
+pub(crate) fn set_targets(
     state: &mut State,
     id: PlanId,
     targets: BTreeMap<NodeName, Binary>,
@@ -200,7 +200,7 @@ pub fn check_no_conflict(
     active.map_or(Ok(()), |active| Err(Refusal::PlanLive { plan: active.id }))
 }
 
-pub fn check_no_active_plan(state: &State) -> Result<(), Refusal> {
+pub(crate) fn check_no_active_plan(state: &State) -> Result<(), Refusal> {
     state
         .active_plan()
         .map_or(Ok(()), |active| Err(Refusal::PlanLive { plan: active.id }))
@@ -211,7 +211,10 @@ pub fn check_no_active_plan(state: &State) -> Result<(), Refusal> {
 /// A node that an earlier plan left out of service blocks new plans, unless they include it and its
 /// host is idle. Without that exception, the node would block the very rollback that replaces the
 /// release that keeps it down.
-pub fn check_ready_to_start(state: &State, names: &BTreeSet<NodeName>) -> Result<(), Refusal> {
+pub(crate) fn check_ready_to_start(
+    state: &State,
+    names: &BTreeSet<NodeName>,
+) -> Result<(), Refusal> {
     let mut blocked = Vec::new();
     if state.head.membership.is_changing() {
         blocked.push(BlockedGate::new(

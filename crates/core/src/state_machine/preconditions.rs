@@ -48,7 +48,7 @@ pub fn preview_digest(state: &State, selected: Option<&BTreeSet<NodeName>>) -> O
 /// Suppose that a hard fork is approved for three nodes, and a fourth joins while it waits for its
 /// window. That node would keep running the old version beside the new one. The plan also must not
 /// outlive the replacement of the administrator who arranged it.
-pub const fn check_identity_epoch(state: &State, plan: &Plan) -> Result<(), Refusal> {
+pub(crate) const fn check_identity_epoch(state: &State, plan: &Plan) -> Result<(), Refusal> {
     let current_epoch = state.head.identity_epoch;
     match plan.epoch_fence {
         Some(creation_epoch) if creation_epoch != current_epoch => Err(Refusal::EpochFenced {
@@ -61,7 +61,7 @@ pub const fn check_identity_epoch(state: &State, plan: &Plan) -> Result<(), Refu
 }
 
 /// Blocks grants until the state snapshot that the plan requires is complete.
-pub fn snapshot_gate(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
+pub(crate) fn snapshot_gate(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
     let detail = match plan.snapshot.map(|id| state.snapshots.get(&id)) {
         None if plan.strategy.snapshot => {
             "waiting for the database backups that precede the first node update".to_owned()
@@ -80,7 +80,7 @@ pub fn snapshot_gate(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
 /// are recent.
 ///
 /// If the snapshot is aborted, the plan pauses. Resuming it proposes a new one.
-pub fn take_snapshot(
+pub(crate) fn take_snapshot(
     state: &mut State,
     context: &mut Context<'_>,
     plan: &Plan,

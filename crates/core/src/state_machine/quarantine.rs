@@ -72,7 +72,7 @@ pub fn revoke(
 /// This keeps an automatic update, or an operator who is unaware of the failure, from rolling it
 /// again. A release that was already running before the plan is exempt, so that the cluster can
 /// always return to it.
-pub fn quarantine_if_failed(state: &mut State, context: &mut Context<'_>, id: PlanId) {
+pub(crate) fn quarantine_if_failed(state: &mut State, context: &mut Context<'_>, id: PlanId) {
     let Some(plan) = state.plans.get(&id) else {
         return;
     };

@@ -17,7 +17,7 @@ use crate::plans::strategy::OnQuorumLoss;
 ///
 /// The plan always pauses if a rollback would discard writes or start an old binary on converted
 /// data. A paused plan only records the loss, and a plan that is rolling back continues.
-pub fn handle_quorum_loss(
+pub(crate) fn handle_quorum_loss(
     state: &mut State,
     context: &mut Context<'_>,
     id: PlanId,

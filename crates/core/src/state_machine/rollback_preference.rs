@@ -52,7 +52,7 @@ pub fn override_warning(state: &State, spec: &Spec) -> Option<String> {
     ))
 }
 
-pub fn is_manual(state: &State, plan: &Plan) -> bool {
+pub(crate) fn is_manual(state: &State, plan: &Plan) -> bool {
     for_update(state, plan.requested_nodes.as_ref(), &plan.strategy)
         == Some(RollbackPreference::Manual)
 }

@@ -35,7 +35,7 @@ pub const PLAN: PlanId = PlanId(1);
 /// The wall time at which every test starts, in Unix milliseconds.
 pub const START_WALL_MS: u64 = 1_795_000_000_000;
 /// The only entry of the URL allowlist.
-pub const ALLOWED_URL: &str = "https://a.example/";
+pub(crate) const ALLOWED_URL: &str = "https://a.example/";
 const LEADER: MemberId = MemberId(1);
 
 /// A cluster state, with the term and wall time to use for the next entry.
@@ -134,12 +134,16 @@ impl TestCluster {
         outcome.result
     }
 
-    pub fn apply_as_member(&mut self, number: u64, command: Command) -> Result<Reply, Refusal> {
+    pub(crate) fn apply_as_member(
+        &mut self,
+        number: u64,
+        command: Command,
+    ) -> Result<Reply, Refusal> {
         let member = MemberId(number);
         self.apply_as(Principal::Member { member }, command)
     }
 
-    pub fn apply_as_operator(&mut self, command: Command) -> Result<Reply, Refusal> {
+    pub(crate) fn apply_as_operator(&mut self, command: Command) -> Result<Reply, Refusal> {
         let id = "operator".to_owned();
         let role = Role::Operator;
         self.apply_as(Principal::Token { id, role }, command)
@@ -181,7 +185,7 @@ impl TestCluster {
 
     /// Reports the result of the node's newest generation. `acted` means that the host used its
     /// restart permit.
-    pub fn report_result(
+    pub(crate) fn report_result(
         &mut self,
         number: u64,
         result: IntentResult,
@@ -198,7 +202,7 @@ impl TestCluster {
 
     /// Grants the node's update and accepts its drain and restart permits. From then on, only a
     /// rollback undoes the update.
-    pub fn start_update(&mut self, number: u64) {
+    pub(crate) fn start_update(&mut self, number: u64) {
         self.apply_as_leader(self.grant(number, Purpose::Update, &[]));
         self.permit(number, PermitKind::Drain).unwrap();
         self.permit(number, PermitKind::Restart).unwrap();

@@ -35,7 +35,7 @@ pub fn progress<'a>(
 }
 
 /// Applies a transition to a node's status, and records a journal fact if the status changed.
-pub fn transition_node(
+pub(crate) fn transition_node(
     state: &mut State,
     context: &mut Context<'_>,
     plan: PlanId,
@@ -79,7 +79,7 @@ pub fn transition_node(
 }
 
 /// Applies a transition to a plan, and records a journal fact if its status changed.
-pub fn transition_plan(
+pub(crate) fn transition_plan(
     state: &mut State,
     context: &mut Context<'_>,
     plan: PlanId,
@@ -119,7 +119,7 @@ pub fn transition_plan(
 ///
 /// Pauses the plan instead if the rollback would discard client writes. It also pauses if a node
 /// may have started an irreversible release, because the old binary may be unable to read the data.
-pub fn begin_automatic_rollback(
+pub(crate) fn begin_automatic_rollback(
     state: &mut State,
     context: &mut Context<'_>,
     id: PlanId,
@@ -154,7 +154,7 @@ pub fn begin_automatic_rollback(
 
 /// Starts a rollback of all nodes of an active plan, at an operator's request. If a node has
 /// failed, that failure is recorded as the cause.
-pub fn begin_manual_rollback(
+pub(crate) fn begin_manual_rollback(
     state: &mut State,
     context: &mut Context<'_>,
     id: PlanId,
@@ -209,7 +209,7 @@ pub fn mark_failed(
 
 /// Increments the plan's revision after an operator changed it. This invalidates the grants that
 /// the leader decided before the change.
-pub fn bump_revision(state: &mut State, id: PlanId) -> Result<Reply, Refusal> {
+pub(crate) fn bump_revision(state: &mut State, id: PlanId) -> Result<Reply, Refusal> {
     let plan = state.plan_mut(id)?;
     plan.revision += 1;
     Ok(Reply::Plan {
@@ -220,7 +220,7 @@ pub fn bump_revision(state: &mut State, id: PlanId) -> Result<Reply, Refusal> {
 
 /// Rejects a leader's decision as stale unless the plan is still active and the node is still at
 /// `expected_generation`.
-pub fn check_not_stale(
+pub(crate) fn check_not_stale(
     state: &State,
     plan: PlanId,
     name: &NodeName,

@@ -86,7 +86,7 @@ pub fn check_request(
 }
 
 /// Rejects a window that is too short to update one node, because the plan would wait forever.
-pub fn check_window(strategy: &Strategy) -> Result<(), Refusal> {
+pub(crate) fn check_window(strategy: &Strategy) -> Result<(), Refusal> {
     let node_duration_ms = strategy.estimate_duration(1, &strategy.deadlines).0;
     let is_too_short = |window: &&Window| window.length_ms() < node_duration_ms;
     match strategy.window.as_ref().filter(is_too_short) {
@@ -99,7 +99,7 @@ pub fn check_window(strategy: &Strategy) -> Result<(), Refusal> {
 }
 
 /// Rejects a release if a node runs a version older than its `upgrades_from`.
-pub fn check_upgrade_path(
+pub(crate) fn check_upgrade_path(
     state: &State,
     release: &Release,
     names: &BTreeSet<NodeName>,
@@ -149,7 +149,7 @@ pub fn check_url(state: &State, url: &str) -> Result<(), Refusal> {
 ///
 /// Rejects a budget that could never update a node, that could cost the voters their majority, or
 /// that stops every database without `allow_downtime`.
-pub fn check_budget(state: &State, strategy: &Strategy) -> Result<(), Refusal> {
+pub(crate) fn check_budget(state: &State, strategy: &Strategy) -> Result<(), Refusal> {
     let (nodes, down) = (state.nodes.len(), strategy.max_unavailable as usize);
     if down == 0 {
         return Err(Refusal::QuorumUnsafe {

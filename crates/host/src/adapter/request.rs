@@ -32,7 +32,7 @@ impl BufferedResponse {
     }
 
     /// Returns an error unless the status is 2xx. It omits the body, which can hold records or secrets.
-    pub fn require_success(self) -> Result<Self, Error> {
+    pub(crate) fn require_success(self) -> Result<Self, Error> {
         if self.status.is_success() {
             Ok(self)
         } else {
@@ -50,7 +50,7 @@ pub fn client(timeout: Duration, trust: TlsTrust) -> Result<Client, Error> {
 }
 
 /// Returns a client whose connections have this source address.
-pub fn client_from(
+pub(crate) fn client_from(
     source: Option<IpAddr>,
     timeout: Duration,
     trust: TlsTrust,
@@ -93,7 +93,7 @@ pub async fn send(request: RequestBuilder, url: &str) -> Result<BufferedResponse
 }
 
 /// Loads the certificates to trust for a database that serves HTTPS. Blocking.
-pub fn trusted_certificates(
+pub(crate) fn trusted_certificates(
     ca_file: &Path,
     tls_name: Option<&str>,
 ) -> Result<TrustedCertificates, Error> {
@@ -103,7 +103,7 @@ pub fn trusted_certificates(
 }
 
 /// Reads and parses the PEM file that `setting` names. Blocking.
-pub fn load_pem<T>(
+pub(crate) fn load_pem<T>(
     setting: &'static str,
     path: &Path,
     parse: impl FnOnce(&[u8]) -> Result<T, TrustError>,

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 /// How long a balancer is remembered after its last poll. One that stalls or restarts is still
 /// awaited during this time.
-pub const POLL_TIMEOUT: Millis = Millis::seconds(60);
+pub(crate) const POLL_TIMEOUT: Millis = Millis::seconds(60);
 /// How long a new daemon listens before it assumes that it has seen every balancer.
 const DISCOVERY_TIME: Millis = Millis::seconds(5);
 /// Bounds the memory that clients of the port can use. Further balancers count as unnamed.
@@ -83,7 +83,7 @@ impl Balancers {
     }
 
     /// Records that the balancer with this address and name has received a response.
-    pub fn record_named(&mut self, balancer: (IpAddr, String), poll: Acknowledgement) {
+    pub(crate) fn record_named(&mut self, balancer: (IpAddr, String), poll: Acknowledgement) {
         self.expected.remove(&balancer);
         self.named
             .retain(|_, last| is_recent(last.since_ms, poll.since_ms));
@@ -98,7 +98,7 @@ impl Balancers {
 
     /// Records an agent check without a name. A single one from the address of a named balancer is
     /// ignored, because HAProxy abandons a check before it sends its name if it has stalled.
-    pub fn record_nameless_check(&mut self, client: IpAddr, now_ms: u64) {
+    pub(crate) fn record_nameless_check(&mut self, client: IpAddr, now_ms: u64) {
         let previous_ms = self.nameless_check_ms.replace(now_ms);
         let is_repeated = previous_ms.is_some_and(|at_ms| is_recent(at_ms, now_ms));
         if is_repeated || !self.named.keys().any(|(address, _)| *address == client) {
@@ -107,7 +107,7 @@ impl Balancers {
     }
 
     /// Records a poll that proves nothing about where its sender routes clients.
-    pub const fn record_unnamed(&mut self, now_ms: u64) {
+    pub(crate) const fn record_unnamed(&mut self, now_ms: u64) {
         self.unnamed_ms = Some(now_ms);
     }
 

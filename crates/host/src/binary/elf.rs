@@ -29,10 +29,10 @@ const TYPE_SHARED: u16 = 3;
 const SECTION_NOBITS: u32 = 8;
 
 /// The number of leading bytes needed to read `e_machine`.
-pub const MACHINE_FIELD_END: u64 = 20;
+pub(crate) const MACHINE_FIELD_END: u64 = 20;
 
 /// Whether a file that begins with `start` is an ELF file for this architecture.
-pub fn is_for_this_machine(start: &[u8]) -> bool {
+pub(crate) fn is_for_this_machine(start: &[u8]) -> bool {
     start.starts_with(b"\x7fELF") && start.get(18..20) == Some(&MACHINE.to_le_bytes())
 }
 

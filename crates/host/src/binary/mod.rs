@@ -18,7 +18,7 @@
 
 pub mod archive;
 pub mod disk_space;
-pub mod elf;
+pub(crate) mod elf;
 mod error;
 pub mod fetch;
 pub mod inspect;

@@ -71,7 +71,7 @@ pub(super) fn verify(path: &Path, expected: &Digest) -> Result<(), Error> {
 /// Metadata that identifies one version of a file without reading it. The change time (`ctime`)
 /// cannot be set back, so any modification produces a different value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct FileIdentity {
+pub(crate) struct FileIdentity {
     device: u64,
     inode: u64,
     size: u64,
@@ -82,7 +82,7 @@ pub struct FileIdentity {
 }
 
 impl FileIdentity {
-    pub fn from_metadata(metadata: &Metadata) -> Self {
+    pub(crate) fn from_metadata(metadata: &Metadata) -> Self {
         Self {
             device: metadata.dev(),
             inode: metadata.ino(),

@@ -15,7 +15,7 @@ const READ_INTERVAL: Duration = Duration::from_secs(5);
 const CAUSE_LIFETIME: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
-pub struct CrashTracker(Mutex<Tracked>);
+pub(crate) struct CrashTracker(Mutex<Tracked>);
 
 #[derive(Default)]
 struct Tracked {
@@ -28,7 +28,7 @@ struct Tracked {
 }
 
 impl CrashTracker {
-    pub fn begin_restart(&self) {
+    pub(crate) fn begin_restart(&self) {
         *self.lock() = Tracked {
             is_restarting: true,
             ..Tracked::default()
@@ -36,7 +36,7 @@ impl CrashTracker {
     }
 
     /// `started` is `None` if the start failed.
-    pub fn end_restart(&self, started: Option<ProcessIdentity>) {
+    pub(crate) fn end_restart(&self, started: Option<ProcessIdentity>) {
         *self.lock() = Tracked {
             expected: started,
             ..Tracked::default()
@@ -44,7 +44,7 @@ impl CrashTracker {
     }
 
     /// Takes the process that a probe found, and returns the cause of a recent unexpected exit.
-    pub async fn observe(
+    pub(crate) async fn observe(
         &self,
         manager: &dyn ProcessManager,
         running: Option<ProcessIdentity>,

@@ -7,7 +7,7 @@ use aegis_updates_core::host_machine::{Failure, FailureKind};
 
 use crate::{adapter, binary, process, trust};
 
-pub fn binary_failure(error: binary::Error) -> Failure {
+pub(crate) fn binary_failure(error: binary::Error) -> Failure {
     let kind = match error.class() {
         _ if matches!(error, binary::Error::PermitExpired) => FailureKind::LeaseExpired,
         Class::DiskFull => FailureKind::DiskFull,
@@ -18,7 +18,7 @@ pub fn binary_failure(error: binary::Error) -> Failure {
 }
 
 /// Converts a failed verification of a release's signature. It is always permanent.
-pub fn trust_failure(error: &trust::Error) -> Failure {
+pub(crate) fn trust_failure(error: &trust::Error) -> Failure {
     Failure::new(
         FailureKind::Permanent,
         with_code(&error.to_string(), error.code()),
@@ -31,7 +31,7 @@ fn with_code(message: &str, code: &str) -> String {
     format!("{message} ({code})")
 }
 
-pub fn process_failure(error: process::Error) -> Failure {
+pub(crate) fn process_failure(error: process::Error) -> Failure {
     let kind = match &error {
         _ if error.class() == Class::DiskFull => FailureKind::DiskFull,
         process::Error::StillStopping { .. } => FailureKind::TimedOut,
@@ -46,7 +46,7 @@ pub fn process_failure(error: process::Error) -> Failure {
     Failure::new(kind, with_source(&error))
 }
 
-pub fn adapter_failure(error: adapter::Error) -> Failure {
+pub(crate) fn adapter_failure(error: adapter::Error) -> Failure {
     Failure::new(FailureKind::Transient, with_source(&error))
 }
 

@@ -72,7 +72,7 @@ pub struct NamedHook {
 
 /// Selects the `before` or `after` command of a named hook.
 #[derive(Debug, Clone, Copy)]
-pub enum HookPhase {
+pub(crate) enum HookPhase {
     Before,
     After,
 }
@@ -135,7 +135,7 @@ impl HookRunner {
 
     /// Runs the `after_drain` hook. Also cancels any pending retry of `after_undrain`, and resets
     /// the plan's `after` hooks.
-    pub async fn on_drained(&self, time_limit: Millis) -> Result<(), Failure> {
+    pub(crate) async fn on_drained(&self, time_limit: Millis) -> Result<(), Failure> {
         let _guard = self.hook_lock.lock().await;
         *lock_unpoisoned(&self.undrain_failure) = None;
         *lock_unpoisoned(&self.after_hooks_done) = false;
@@ -160,7 +160,7 @@ impl HookRunner {
 
     /// Returns the restore hook's command. Rejects a backup name with unsafe characters, because
     /// the name comes from the Raft log and is passed to an operator's script.
-    pub async fn restore_command(&self, backup: &str) -> Result<Vec<String>, Failure> {
+    pub(crate) async fn restore_command(&self, backup: &str) -> Result<Vec<String>, Failure> {
         let (_, hooks) = self
             .load_config()
             .await
@@ -205,13 +205,17 @@ impl HookRunner {
 
     /// Checks that the plan's named hooks are defined, before the node is changed. Also resets the
     /// `after` hooks for the new update.
-    pub async fn require_named(&self, names: &[NodeName]) -> Result<(), Failure> {
+    pub(crate) async fn require_named(&self, names: &[NodeName]) -> Result<(), Failure> {
         *lock_unpoisoned(&self.after_hooks_done) = false;
         self.resolve_named(names).await.map(drop)
     }
 
     /// Runs one phase of each named hook in order, and stops at the first failure.
-    pub async fn run_named(&self, names: &[NodeName], phase: HookPhase) -> Result<(), Failure> {
+    pub(crate) async fn run_named(
+        &self,
+        names: &[NodeName],
+        phase: HookPhase,
+    ) -> Result<(), Failure> {
         for (name, named) in self.resolve_named(names).await? {
             let (command, phase) = match phase {
                 HookPhase::Before => (named.before, "before"),
@@ -250,7 +254,7 @@ impl HookRunner {
 
     /// Runs the `after_undrain` hook. A failure never keeps the node out of rotation, but no other
     /// node is updated until a retry succeeds.
-    pub async fn on_undrained(&self) {
+    pub(crate) async fn on_undrained(&self) {
         let _guard = self.hook_lock.lock().await;
         self.run_after_undrain().await;
     }
@@ -275,7 +279,7 @@ impl HookRunner {
     }
 
     /// Retries a failed `after_undrain` hook in the background, if a retry is due.
-    pub fn retry_undrain_hook(self: &Arc<Self>) {
+    pub(crate) fn retry_undrain_hook(self: &Arc<Self>) {
         let is_due = |failure: &(Instant, String)| failure.0.elapsed() >= UNDRAIN_RETRY_INTERVAL;
         if lock_unpoisoned(&self.undrain_failure)
             .as_ref()

@@ -122,7 +122,7 @@ impl Executor {
 
 /// Converts a process identity to the state machine's `Process`. `auto_restarts` is whether the
 /// process manager restarts it after a crash.
-pub fn to_process(identity: ProcessIdentity, auto_restarts: bool) -> Process {
+pub(crate) fn to_process(identity: ProcessIdentity, auto_restarts: bool) -> Process {
     Process {
         pid: identity.pid,
         start_time: identity.start_ticks,

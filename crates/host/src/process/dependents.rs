@@ -20,7 +20,7 @@ use crate::system::boot_clock;
 const STABLE_AFTER_MS: u64 = 600_000;
 
 /// The file that lists the dependents to start. It survives a daemon restart.
-pub struct Dependents(PathBuf);
+pub(crate) struct Dependents(PathBuf);
 
 #[derive(Default, Serialize, Deserialize)]
 struct Record {
@@ -32,12 +32,12 @@ struct Record {
 }
 
 impl Dependents {
-    pub fn new(directory: &Path) -> Self {
+    pub(crate) fn new(directory: &Path) -> Self {
         Self(directory.join("dependents.json"))
     }
 
     /// Records the active dependents. Call it before stopping `running`, the database's process.
-    pub async fn record(
+    pub(crate) async fn record(
         &self,
         backend: &dyn ServiceBackend,
         running: Option<ProcessIdentity>,
@@ -58,7 +58,7 @@ impl Dependents {
     }
 
     /// Starts the recorded dependents once for each new database process.
-    pub async fn start(
+    pub(crate) async fn start(
         &self,
         backend: &dyn ServiceBackend,
         running: ProcessIdentity,

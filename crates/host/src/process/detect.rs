@@ -79,13 +79,13 @@ pub fn detect_manager(pid: u32) -> DetectedManager {
 }
 
 /// Returns the process that runs the installed binary and listens on `port`. Blocking.
-pub fn serving_process(install: &Install, port: u16) -> Option<u32> {
+pub(crate) fn serving_process(install: &Install, port: u16) -> Option<u32> {
     let pid = proc::listening(port).ok()?.pid?;
     proc::is_executing(pid, &install.executable_paths()).then_some(pid)
 }
 
 /// Explains that the database runs as `pid` under `actual`, and not under the configured manager.
-pub fn describe_move(pid: u32, actual: &DetectedManager) -> String {
+pub(crate) fn describe_move(pid: u32, actual: &DetectedManager) -> String {
     let advice = match actual {
         DetectedManager::Systemd { unit } => {
             format!("under {unit}. Set database.manager = \"systemd\" and database.unit = \"{unit}\", then restart the daemon")

@@ -526,7 +526,7 @@ pub async fn run(manager: &str, command: Command) -> Result<String, Error> {
 }
 
 /// Runs a command with a timeout, and leaves its exit status for the caller to interpret.
-pub async fn run_unchecked(manager: &str, mut command: Command) -> Result<Output, Error> {
+pub(crate) async fn run_unchecked(manager: &str, mut command: Command) -> Result<Output, Error> {
     let manager_error = |why: String| Error::Manager {
         manager: manager.to_owned(),
         why,

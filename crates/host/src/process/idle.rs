@@ -30,7 +30,7 @@ const BUFFER_LEN: usize = 64 * 1024;
 ///
 /// A connection is idle if it carried no data for a second and the client was not the last to send.
 /// A client that is waiting for a slow response therefore keeps its connection active.
-pub fn idle_connections(port: u16) -> io::Result<BTreeSet<u64>> {
+pub(crate) fn idle_connections(port: u16) -> io::Result<BTreeSet<u64>> {
     let mut sockets = established_sockets(AF_INET, SocketId::new_v4(), port)?;
     sockets.extend(established_sockets(AF_INET6, SocketId::new_v6(), port)?);
     let shows_idle = |attribute: &Nla| matches!(attribute, Nla::TcpInfo(info) if is_idle(info));
@@ -42,7 +42,7 @@ pub fn idle_connections(port: u16) -> io::Result<BTreeSet<u64>> {
 }
 
 /// Returns the clients that have sent data to local port `port` within the last `period`.
-pub fn recent_senders(port: u16, period: Duration) -> io::Result<BTreeSet<SocketAddr>> {
+pub(crate) fn recent_senders(port: u16, period: Duration) -> io::Result<BTreeSet<SocketAddr>> {
     let mut sockets = established_sockets(AF_INET, SocketId::new_v4(), port)?;
     sockets.extend(established_sockets(AF_INET6, SocketId::new_v6(), port)?);
     let is_recent = |ago_ms: u32| u128::from(ago_ms) < period.as_millis();

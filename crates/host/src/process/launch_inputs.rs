@@ -42,7 +42,7 @@ impl LaunchInputs {
     }
 
     /// Adds a file, which may be missing. `path` must be absolute. Blocking.
-    pub fn add_file(&mut self, path: &Path) {
+    pub(crate) fn add_file(&mut self, path: &Path) {
         let content = read_start(path, FILE_BYTES_MAX).unwrap_or_default();
         self.0
             .insert(path.display().to_string(), Some(Digest::of(&content)));
@@ -50,7 +50,7 @@ impl LaunchInputs {
 
     /// Returns the names of the inputs that have changed since `process` started. The baseline is
     /// stored at `path`, so that it survives a daemon restart. Blocking.
-    pub fn changed_since_start(&self, process: ProcessIdentity, path: &Path) -> Vec<String> {
+    pub(crate) fn changed_since_start(&self, process: ProcessIdentity, path: &Path) -> Vec<String> {
         let stored = json_file::read::<Baseline>(path).ok().flatten();
         let baseline = stored
             .filter(|baseline| baseline.process == process)
@@ -97,7 +97,7 @@ impl LaunchInputs {
 
 /// Reads up to `limit` bytes of a regular file. The database's user may control `path`, and must not
 /// be able to block the daemon with a FIFO or a device.
-pub fn read_start(path: &Path, limit: u64) -> Option<Vec<u8>> {
+pub(crate) fn read_start(path: &Path, limit: u64) -> Option<Vec<u8>> {
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC | OFlags::NOCTTY;
     let file = fs::File::from(rustix::fs::open(path, flags, Mode::empty()).ok()?);
     file.metadata().ok().filter(fs::Metadata::is_file)?;

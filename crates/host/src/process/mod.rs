@@ -174,7 +174,7 @@ impl RunningProcess {
     }
 
     /// Hashes the executable of a process. Returns `None` if the process has exited.
-    pub async fn from_identity(
+    pub(crate) async fn from_identity(
         identity: ProcessIdentity,
         digests: &Arc<DigestCache>,
     ) -> Result<Option<Self>, Error> {

@@ -256,7 +256,7 @@ fn pm2_daemon(home: &Path) -> Option<Pm2Daemon> {
 }
 
 /// Recognizes the PM2 daemon by its process title, such as `PM2 v5.3.0: God Daemon (/srv/.pm2)`.
-pub fn is_pm2(pid: u32) -> bool {
+pub(crate) fn is_pm2(pid: u32) -> bool {
     let words = proc::command_line(pid).unwrap_or_default();
     words
         .first()

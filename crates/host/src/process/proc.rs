@@ -26,7 +26,7 @@ pub fn start_ticks(pid: u32) -> Option<u64> {
 }
 
 /// Like `start_ticks`, but also works for a child that has exited and has not been reaped.
-pub fn start_ticks_including_zombie(pid: u32) -> Option<u64> {
+pub(crate) fn start_ticks_including_zombie(pid: u32) -> Option<u64> {
     read_stat(pid).map(|stat| stat.starttime)
 }
 
@@ -46,7 +46,7 @@ pub fn ancestors(pid: u32) -> impl Iterator<Item = u32> {
 }
 
 /// Returns whether the process is executing one of `programs`.
-pub fn is_executing(pid: u32, programs: &[PathBuf]) -> bool {
+pub(crate) fn is_executing(pid: u32, programs: &[PathBuf]) -> bool {
     executable_path(pid).is_some_and(|path| programs.contains(&path))
 }
 
@@ -141,7 +141,7 @@ pub fn owner_and_file_limit(pid: u32) -> Option<(Owner, Option<u64>)> {
 
 /// Returns `pid` or one of its descendants, whichever is executing one of `programs`. Descendants
 /// count because a process manager may start the database through a wrapper script.
-pub fn find_in_process_tree(pid: u32, programs: &[PathBuf]) -> Option<u32> {
+pub(crate) fn find_in_process_tree(pid: u32, programs: &[PathBuf]) -> Option<u32> {
     if is_executing(pid, programs) {
         return Some(pid);
     }
@@ -152,7 +152,7 @@ pub fn find_in_process_tree(pid: u32, programs: &[PathBuf]) -> Option<u32> {
 }
 
 /// Returns the running processes among `roots`, and their descendants.
-pub fn process_trees(roots: &[u32]) -> io::Result<Vec<u32>> {
+pub(crate) fn process_trees(roots: &[u32]) -> io::Result<Vec<u32>> {
     let mut pids = processes()?;
     pids.retain(|pid| roots.contains(pid) || ancestors(*pid).any(|it| roots.contains(&it)));
     Ok(pids)
@@ -236,7 +236,7 @@ pub fn listening(port: u16) -> io::Result<Listening> {
 
 /// Returns the port on which the process listens instead of `port`. Returns `None` if it listens on
 /// `port`, or on no port yet.
-pub fn listens_elsewhere(pid: u32, port: u16) -> Option<u16> {
+pub(crate) fn listens_elsewhere(pid: u32, port: u16) -> Option<u16> {
     let mut listening = sockets().ok()?;
     listening.retain(|socket| socket.state == TcpState::Listen);
     let (on_port, on_other_ports): (Vec<_>, Vec<_>) = listening
@@ -258,7 +258,7 @@ pub fn listens_elsewhere(pid: u32, port: u16) -> Option<u16> {
 
 /// Returns the addresses of the clients that are connected to local port `port`, or `None` while a
 /// socket still listens on it.
-pub fn clients_of_closed_port(port: u16) -> Option<Vec<SocketAddr>> {
+pub(crate) fn clients_of_closed_port(port: u16) -> Option<Vec<SocketAddr>> {
     let mut on_port = sockets().ok()?;
     on_port.retain(|socket| socket.local_address.port() == port);
     let is_closed = on_port

@@ -51,7 +51,7 @@ pub fn program_error(argv: &[String]) -> Option<String> {
 }
 
 /// Like `program_error`, for a command that has its own `PATH`.
-pub fn program_error_in(argv: &[String], search_path: &std::ffi::OsStr) -> Option<String> {
+pub(crate) fn program_error_in(argv: &[String], search_path: &std::ffi::OsStr) -> Option<String> {
     let program = argv.first()?;
     let is_executable = |path: &std::path::Path| {
         path.is_file() && rustix::fs::access(path, rustix::fs::Access::EXEC_OK).is_ok()
@@ -72,7 +72,7 @@ pub fn program_error_in(argv: &[String], search_path: &std::ffi::OsStr) -> Optio
 /// Runs a command that shares the executor lock, the file lock held by whatever is acting on the
 /// database, so that two instances never overlap. The command's PID is recorded with the lock. If
 /// this daemon dies, the next one kills the command before it acts.
-pub async fn run_locked(
+pub(crate) async fn run_locked(
     lock: &ExecutorLock,
     argv: &[String],
     variables: &[(&str, &str)],

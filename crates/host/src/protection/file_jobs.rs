@@ -93,7 +93,7 @@ impl Location {
 
 impl FileJob {
     /// Whether the job must wait for other jobs on the copies.
-    pub const fn needs_lock(&self) -> bool {
+    pub(crate) const fn needs_lock(&self) -> bool {
         !matches!(self, Self::Survey)
     }
 
@@ -151,7 +151,7 @@ impl FileJob {
 }
 
 /// Returns the model that a path in the data directory belongs to.
-pub fn model_of<'a>(model_files: &'a BTreeMap<String, Vec<String>>, path: &Path) -> &'a str {
+pub(crate) fn model_of<'a>(model_files: &'a BTreeMap<String, Vec<String>>, path: &Path) -> &'a str {
     let mut models = model_files.iter();
     let model = models.find(|(_, files)| files.iter().any(|file| path.starts_with(file)));
     model.map_or(OTHER_FILES, |(model, _)| model)
@@ -163,7 +163,7 @@ pub fn check_room(data: &DataDir, store: &Store, copies: u64) -> Result<(), Unkn
 }
 
 /// Fails unless they fit together with another file of `extra_bytes`.
-pub fn check_room_with(
+pub(crate) fn check_room_with(
     data: &DataDir,
     store: &Store,
     copies: u64,

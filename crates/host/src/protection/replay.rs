@@ -313,7 +313,7 @@ impl Protector {
 }
 
 /// Resolves `host:port`, and prefers IPv4 because `localhost` often lists both families.
-pub async fn resolve_one(address: &str) -> Result<SocketAddr, Unknown> {
+pub(crate) async fn resolve_one(address: &str) -> Result<SocketAddr, Unknown> {
     let addresses = lookup_host(address)
         .await
         .map_err(|error| Unknown::failed(format!("cannot resolve {address}: {error}")))?;

@@ -22,7 +22,7 @@ use crate::system::session::{Owner, as_user};
 
 /// A private tmpfs for binaries and logs. A binary must not run from its install path, or the
 /// daemon could mistake it for the live database.
-pub const PRIVATE_TMPFS: &str = "/dev/shm";
+pub(crate) const PRIVATE_TMPFS: &str = "/dev/shm";
 
 /// The restrictions that a process manager has put on the database, and that a trial repeats.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -156,7 +156,7 @@ pub async fn isolate(
 }
 
 /// Returns the memory that a trial can use, within the limits of this process's control groups.
-pub fn available_memory() -> Option<u64> {
+pub(crate) fn available_memory() -> Option<u64> {
     let group = proc::control_group(std::process::id()).unwrap_or_default();
     let root = Path::new("/sys/fs/cgroup");
     let group = root.join(group.trim_start_matches('/'));
@@ -186,7 +186,7 @@ fn free_in_group(group: &Path) -> Option<u64> {
 }
 
 /// Reads a size from a `/proc` file, and returns it in bytes.
-pub fn read_kilobytes(path: &str, label: &str) -> Option<u64> {
+pub(crate) fn read_kilobytes(path: &str, label: &str) -> Option<u64> {
     let text = fs::read_to_string(path).ok()?;
     let value = text.lines().find_map(|line| line.strip_prefix(label))?;
     Some(value.split_whitespace().next()?.parse::<u64>().ok()? * 1024)

@@ -72,11 +72,11 @@ pub struct Step {
 }
 
 /// Returns the resident memory of a process.
-pub fn resident_bytes(pid: u32) -> Option<u64> {
+pub(crate) fn resident_bytes(pid: u32) -> Option<u64> {
     sandbox::read_kilobytes(&format!("/proc/{pid}/status"), "VmRSS:")
 }
 
-pub fn item_names(reading: &Reading) -> impl Iterator<Item = String> {
+pub(crate) fn item_names(reading: &Reading) -> impl Iterator<Item = String> {
     let items = reading.models.values().filter_map(|count| count.items());
     items.flat_map(|items| items.keys().cloned())
 }
@@ -182,7 +182,7 @@ async fn enter_namespaces() -> Result<Steps, Unknown> {
 }
 
 /// The first process inside the namespaces. Prints the result of the steps as JSON.
-pub async fn run_isolated(
+pub(crate) async fn run_isolated(
     trial: &TrialJob,
     adapter: &Adapter,
     install: &Install,

@@ -20,7 +20,7 @@ use super::session::Session;
 use super::state::WholeRestore;
 
 /// One copy is made per plan, however often the start is retried.
-pub fn copy_id(copy: &DataCopy) -> Result<CopyId, Hold> {
+pub(crate) fn copy_id(copy: &DataCopy) -> Result<CopyId, Hold> {
     Ok(parse_id(format!("{}-{}", copy.plan, copy.binary))?)
 }
 

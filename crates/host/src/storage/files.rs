@@ -53,7 +53,7 @@ pub fn io_context(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) ->
 }
 
 /// Like `io_context`, for system calls that return an `Errno`.
-pub fn errno_context(
+pub(crate) fn errno_context(
     doing: &'static str,
     path: &Path,
 ) -> impl FnOnce(rustix::io::Errno) -> Error + use<> {
@@ -82,7 +82,7 @@ pub fn write_durably(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error> 
 
 /// Renames a file and syncs the directory of `to`. The directory of `from` is not synced if it is a
 /// different one.
-pub fn rename_durably(from: &Path, to: &Path) -> Result<(), Error> {
+pub(crate) fn rename_durably(from: &Path, to: &Path) -> Result<(), Error> {
     fs::rename(from, to).map_err(io_context("rename to", to))?;
     fail_point("files.renamed");
     sync_parent(to)
@@ -145,7 +145,7 @@ pub fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, Error> {
 
 /// Returns a path in the same directory as `path`, with a prefix and a suffix added to the file
 /// name.
-pub fn sibling_path(path: &Path, prefix: &str, suffix: &str) -> PathBuf {
+pub(crate) fn sibling_path(path: &Path, prefix: &str, suffix: &str) -> PathBuf {
     let mut name = OsString::from(prefix);
     name.push(path.file_name().unwrap_or_default());
     name.push(suffix);

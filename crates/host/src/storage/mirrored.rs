@@ -25,7 +25,7 @@ const CHECKSUM_SUFFIX: &str = r#"","#;
 const PADDING_BLOCK: usize = 8_192;
 
 #[derive(Debug)]
-pub struct MirroredFile {
+pub(crate) struct MirroredFile {
     paths: [PathBuf; 2],
     /// The length of both files while they are known to be intact and synced, and 0 otherwise. Only
     /// then is it safe to overwrite one in place.
@@ -33,7 +33,7 @@ pub struct MirroredFile {
 }
 
 impl MirroredFile {
-    pub fn new(path: PathBuf) -> Self {
+    pub(crate) fn new(path: PathBuf) -> Self {
         let mirror = files::sibling_path(&path, "", ".mirror");
         Self {
             paths: [path, mirror],
@@ -41,14 +41,14 @@ impl MirroredFile {
         }
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         let [primary, _] = &self.paths;
         primary
     }
 
     /// Reads the primary file, or the mirror if the primary is damaged or missing. Returns `None`
     /// if both are missing.
-    pub fn read<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
+    pub(crate) fn read<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
         let [primary, mirror] = &self.paths;
         if matches!(primary.try_exists(), Ok(false)) {
             return read(mirror);
@@ -65,7 +65,7 @@ impl MirroredFile {
 
     /// Writes both files durably. `value` must serialize to an object with at least one field.
     /// Blocking.
-    pub fn write(&mut self, value: &impl Serialize) -> Result<(), Error> {
+    pub(crate) fn write(&mut self, value: &impl Serialize) -> Result<(), Error> {
         let text = serde_json::to_string(&Versioned::new(value))
             .map_err(|error| io_context("encode", self.path())(error.into()))?;
         // Insert the checksum as the object's first field.

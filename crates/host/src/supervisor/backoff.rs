@@ -16,14 +16,14 @@ const CRASH_LOOP_FAILURES: usize = 5;
 const CRASH_LOOP_WINDOW: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Default)]
-pub struct Backoff {
+pub(crate) struct Backoff {
     failures: u32,
     failure_times: VecDeque<Instant>,
 }
 
 impl Backoff {
     /// Records a crash or a failed start, and returns the delay before the next start.
-    pub fn record_failure(&mut self, now: Instant, uptime: Duration) -> Duration {
+    pub(crate) fn record_failure(&mut self, now: Instant, uptime: Duration) -> Duration {
         if uptime >= HEALTHY_AFTER {
             self.failures = 0;
         }
@@ -41,12 +41,12 @@ impl Backoff {
     }
 
     /// Resets the delay, so that earlier crashes do not slow down an explicitly requested start.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.failures = 0;
     }
 
     /// Whether there were five failures in the last five minutes.
-    pub fn is_crash_loop(&self, now: Instant) -> bool {
+    pub(crate) fn is_crash_loop(&self, now: Instant) -> bool {
         let oldest = self.failure_times.front();
         self.failure_times.len() >= CRASH_LOOP_FAILURES
             && oldest.is_some_and(|failed_at| now - *failed_at <= CRASH_LOOP_WINDOW)

@@ -25,7 +25,7 @@ use crate::system::session;
 const ADOPTED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const REAP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-pub struct DatabaseProcess {
+pub(crate) struct DatabaseProcess {
     pub identity: ProcessIdentity,
     /// Whether the stop signal has been sent. A second one could interrupt the database while it
     /// saves its data.
@@ -40,7 +40,7 @@ pub struct DatabaseProcess {
 
 impl DatabaseProcess {
     /// Spawns the database in its own session, with its output appended to `log`.
-    pub async fn start(program: &Path, launch: &Launch, log: &Path) -> Result<Self, Error> {
+    pub(crate) async fn start(program: &Path, launch: &Launch, log: &Path) -> Result<Self, Error> {
         let error_context = |operation| io_context(operation, program);
         let path = log.to_owned();
         let log = files::run_blocking(move || log::open(&path)).await?;
@@ -81,7 +81,7 @@ impl DatabaseProcess {
     }
 
     /// Adopts a database that is already running.
-    pub fn adopt(identity: ProcessIdentity) -> io::Result<Self> {
+    pub(crate) fn adopt(identity: ProcessIdentity) -> io::Result<Self> {
         let database = Self::with_pidfd(identity)?;
         // The PID may have been reused before the pidfd was opened.
         if identity.is_running() {
@@ -102,7 +102,7 @@ impl DatabaseProcess {
     }
 
     /// Waits for the process to exit. Cancel safe.
-    pub async fn wait(&mut self) -> ProcessExit {
+    pub(crate) async fn wait(&mut self) -> ProcessExit {
         let status = match &mut self.child {
             Some(child) => child.wait().await.ok(),
             None => {
@@ -123,12 +123,12 @@ impl DatabaseProcess {
     }
 
     /// Returns the time since the process was started or adopted.
-    pub fn uptime(&self) -> Duration {
+    pub(crate) fn uptime(&self) -> Duration {
         Instant::now() - self.tracked_since
     }
 
     /// Sends the stop signal, at most once per process.
-    pub fn terminate(&mut self, signal: StopSignal) -> io::Result<()> {
+    pub(crate) fn terminate(&mut self, signal: StopSignal) -> io::Result<()> {
         if !self.stopping {
             self.signal(signal.to_signal())?;
             self.stopping = true;
@@ -136,7 +136,7 @@ impl DatabaseProcess {
         Ok(())
     }
 
-    pub fn kill(&self) -> io::Result<()> {
+    pub(crate) fn kill(&self) -> io::Result<()> {
         self.signal(Signal::KILL)
     }
 

@@ -50,7 +50,7 @@ struct AllowedBinary {
 }
 
 /// The state of the supervisor's event loop.
-pub struct SupervisorLoop {
+pub(crate) struct SupervisorLoop {
     settings: Settings,
     load_settings: SettingsLoader,
     /// The persistent state, from which the next supervisor resumes.
@@ -81,7 +81,10 @@ pub struct SupervisorLoop {
 impl SupervisorLoop {
     /// Resumes from the previous supervisor's state and adopts a running database. Fails if it
     /// cannot determine whether a database is running.
-    pub async fn resume(settings: Settings, load_settings: SettingsLoader) -> Result<Self, Error> {
+    pub(crate) async fn resume(
+        settings: Settings,
+        load_settings: SettingsLoader,
+    ) -> Result<Self, Error> {
         let settings_copy = settings.clone();
         let mut state = files::run_blocking(move || SupervisorState::load(&settings_copy)).await?;
         let database = state
@@ -131,7 +134,7 @@ impl SupervisorLoop {
     /// - `shutdown` completes. The database is stopped first, but the desired state is unchanged,
     ///   so the next supervisor starts it immediately.
     /// - A newer aegis-updates binary is found. Its path is returned.
-    pub async fn run(
+    pub(crate) async fn run(
         mut self,
         mut inbox: mpsc::Receiver<Command>,
         shutdown: impl Future<Output = ()>,

@@ -87,7 +87,7 @@ pub fn tail(path: &Path, max_lines: usize) -> io::Result<Vec<String>> {
 /// logrotate has renamed the log, because the database cannot reopen its standard output. Blocking.
 ///
 /// The database controls its descriptors, so only a rotated name beside `path` is accepted.
-pub fn current_path(path: &Path, pid: u32) -> io::Result<PathBuf> {
+pub(crate) fn current_path(path: &Path, pid: u32) -> io::Result<PathBuf> {
     let rotated = || {
         let open = fs::read_link(format!("/proc/{pid}/fd/1")).ok()?;
         let is_beside = open.parent()? == path.parent()?.canonicalize().ok()?;

@@ -12,7 +12,7 @@ use std::{fs, io};
 
 /// Returns the path that this process was started from, if it is absolute and a different file is
 /// now installed there. Blocking.
-pub fn replaced_executable() -> Option<PathBuf> {
+pub(crate) fn replaced_executable() -> Option<PathBuf> {
     let program = PathBuf::from(std::env::args_os().next()?);
     let file_id = |path: &Path| {
         let metadata = fs::metadata(path).ok()?;

@@ -32,7 +32,7 @@ const LAUNCHES_MAX: usize = 4;
 
 /// The supervisor's persistent state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SupervisorState {
+pub(crate) struct SupervisorState {
     pub database: Option<ProcessIdentity>,
     /// The last process that a supervisor started. If `database` differs, it was adopted.
     pub started: Option<ProcessIdentity>,
@@ -68,7 +68,7 @@ impl SupervisorState {
     ///
     /// After a reboot the recorded processes and the desired state are discarded, so the database
     /// is started. Fails if it cannot determine whether a database is running.
-    pub fn load(settings: &Settings) -> Result<Self, Error> {
+    pub(crate) fn load(settings: &Settings) -> Result<Self, Error> {
         let boot = boot_id()?;
         let stored = match read::<Self>(&Self::path(&settings.data_dir)) {
             Err(error) if !json_file::is_too_new(&error) => {
@@ -97,7 +97,7 @@ impl SupervisorState {
         Ok(state)
     }
 
-    pub fn set_database(&mut self, identity: Option<ProcessIdentity>) {
+    pub(crate) fn set_database(&mut self, identity: Option<ProcessIdentity>) {
         // The database leads its own session, so its PID is also its session ID.
         if let Some(identity) = identity {
             self.sessions.retain(|session| *session != identity.pid);
@@ -110,7 +110,7 @@ impl SupervisorState {
 
     /// Returns the settings that this binary last ran with, or else those of the adopted database.
     /// If `plan` restarted the binary, returns the settings from before that plan.
-    pub fn launch_of(&self, digest: &Digest, plan: Option<PlanId>) -> Option<&Launch> {
+    pub(crate) fn launch_of(&self, digest: &Digest, plan: Option<PlanId>) -> Option<&Launch> {
         let record = self.find_record(digest)?;
         let replaced = record.replaced.as_ref();
         let replaced = replaced.filter(|(replacing_plan, _)| Some(*replacing_plan) == plan);
@@ -126,13 +126,18 @@ impl SupervisorState {
         newest_for(Some(digest)).or_else(|| newest_for(None))
     }
 
-    pub fn newest_launch(&self) -> Option<&Launch> {
+    pub(crate) fn newest_launch(&self) -> Option<&Launch> {
         self.launches.last().map(|record| &record.launch)
     }
 
     /// Records a start. `plan` is set if a plan started the binary with the current configuration,
     /// and is `None` after a crash or for a rollback.
-    pub fn record_launch(&mut self, digest: Option<Digest>, launch: Launch, plan: Option<PlanId>) {
+    pub(crate) fn record_launch(
+        &mut self,
+        digest: Option<Digest>,
+        launch: Launch,
+        plan: Option<PlanId>,
+    ) {
         let previous = digest.and_then(|digest| self.find_record(&digest));
         let replaced = previous.and_then(|previous| match (plan, &previous.replaced) {
             (None, replaced) => replaced.clone(),
@@ -152,12 +157,12 @@ impl SupervisorState {
         self.launches.drain(..surplus);
     }
 
-    pub fn path(data_dir: &Path) -> PathBuf {
+    pub(crate) fn path(data_dir: &Path) -> PathBuf {
         data_dir.join("database.json")
     }
 
     /// Writes the state atomically. Blocking.
-    pub fn write(&self, path: &Path) -> Result<(), Error> {
+    pub(crate) fn write(&self, path: &Path) -> Result<(), Error> {
         write(path, self)
     }
 }

@@ -18,7 +18,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A handle to the task that writes the state file.
-pub struct StateFile {
+pub(crate) struct StateFile {
     /// The latest state, with a sequence number that lets a caller wait for its write attempt.
     newest: watch::Sender<(u64, SupervisorState)>,
     /// The sequence number of the last write attempt, whether or not it succeeded.
@@ -27,7 +27,7 @@ pub struct StateFile {
 
 impl StateFile {
     /// Spawns the writer task, which begins by writing `state`.
-    pub fn open(data_dir: &Path, state: SupervisorState) -> Self {
+    pub(crate) fn open(data_dir: &Path, state: SupervisorState) -> Self {
         let (newest, pending) = watch::channel((0, state));
         let (done, attempted) = watch::channel(0);
         tokio::spawn(write_loop(SupervisorState::path(data_dir), pending, done));
@@ -35,7 +35,7 @@ impl StateFile {
     }
 
     /// Writes the state. It is on disk when this returns, unless the disk is full or slow.
-    pub async fn write(&mut self, state: SupervisorState) {
+    pub(crate) async fn write(&mut self, state: SupervisorState) {
         let sequence = self.newest.borrow().0 + 1;
         self.newest.send_replace((sequence, state));
         let attempted = self.attempted.wait_for(|attempted| *attempted >= sequence);

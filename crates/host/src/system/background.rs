@@ -27,7 +27,7 @@ tokio::task_local! {
 
 /// Permanently lowers the CPU and I/O priority of the calling thread, and of the threads and
 /// processes that it starts later. A second call has no further effect, and a failure is ignored.
-pub fn lower_priority() {
+pub(crate) fn lower_priority() {
     let lowered = getpriority_process(None).and_then(|current| {
         let low = *NORMAL_NICE.get_or_init(|| current) + NICE_INCREMENT;
         setpriority_process(None, low.max(current))

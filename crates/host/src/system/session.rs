@@ -62,7 +62,11 @@ impl ResourceLimits {
 /// The process gets its own process group and no terminal, so signals meant for its parent do not
 /// reach it. Without `owner`, it runs as the parent's user.
 #[allow(unsafe_code)] // The standard library has no other way to act between fork and exec.
-pub fn set_new_session(command: &mut Command, limits: ResourceLimits, owner: Option<&Owner>) {
+pub(crate) fn set_new_session(
+    command: &mut Command,
+    limits: ResourceLimits,
+    owner: Option<&Owner>,
+) {
     let limits = limits.pairs();
     let owner = owner.map(|owner| {
         let groups: Vec<Gid> = owner.groups.iter().copied().map(Gid::from_raw).collect();
@@ -92,7 +96,7 @@ pub fn set_new_session(command: &mut Command, limits: ResourceLimits, owner: Opt
 
 /// Runs `operation` on this thread with the file access rights of `owner`, or with the current
 /// rights if that is `None`. Other threads are not affected.
-pub fn as_user<T>(
+pub(crate) fn as_user<T>(
     owner: Option<&Owner>,
     operation: impl FnOnce() -> io::Result<T>,
 ) -> io::Result<T> {
@@ -156,7 +160,7 @@ pub async fn spawn(command: &mut Command) -> io::Result<Child> {
 }
 
 /// Kills every process in the group whose ID is `leader`. Succeeds if the group no longer exists.
-pub fn kill_group(leader: u32) -> io::Result<()> {
+pub(crate) fn kill_group(leader: u32) -> io::Result<()> {
     match i32::try_from(leader).ok().and_then(Pid::from_raw) {
         // Killing group 1 is `kill(-1)`, which would signal every process on the machine.
         Some(pid) if !pid.is_init() => match rustix::process::kill_process_group(pid, Signal::KILL)

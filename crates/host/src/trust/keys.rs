@@ -24,7 +24,7 @@ use crate::storage::files::write_durably;
 /// A PKCS #8 private key in a PEM file, the format that `openssl genpkey -algorithm ed25519`
 /// writes.
 #[derive(Debug, Clone)]
-pub struct KeyFile(pub PathBuf);
+pub(crate) struct KeyFile(pub PathBuf);
 
 #[async_trait]
 impl KeySource for KeyFile {

@@ -493,7 +493,7 @@ impl SignedRelease {
 }
 
 /// Formats an error and its sources on one line, without repeating a message.
-pub fn format_chain(error: &dyn std::error::Error) -> String {
+pub(crate) fn format_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut next_cause = error.source();
     while let Some(cause) = next_cause {

@@ -21,7 +21,7 @@ pub fn idle_ms(last_append: &AppendTime, now: &ClockReading) -> u64 {
 
 /// Returns the longest interval without evidence of a quorum. `quorum_times` are the times at which
 /// there was such evidence, and the last interval ends at `now`. Returns `None` if there are none.
-pub fn longest_outage_ms(quorum_times: &[AppendTime], now: &ClockReading) -> Option<u64> {
+pub(crate) fn longest_outage_ms(quorum_times: &[AppendTime], now: &ClockReading) -> Option<u64> {
     let clock_reading = |quorum_time: &AppendTime| ClockReading {
         boot_id: quorum_time.boot_id.clone(),
         boottime_ms: quorum_time.boottime_ms,
@@ -45,7 +45,7 @@ pub fn longest_outage_ms(quorum_times: &[AppendTime], now: &ClockReading) -> Opt
 /// `elapsed_ms` is the time since this member applied its last entry. A frozen member may have
 /// applied that entry only when it resumed, so the time since the last append is used if it is
 /// longer.
-pub fn estimate_wall_ms(
+pub(crate) fn estimate_wall_ms(
     meta: &ClusterMeta,
     last_append: Option<&AppendTime>,
     now: &ClockReading,

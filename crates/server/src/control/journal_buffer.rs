@@ -15,7 +15,7 @@ use super::service::JournalCursor;
 const RECORDS_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
-pub struct JournalBuffer {
+pub(crate) struct JournalBuffer {
     records: VecDeque<Arc<Record>>,
     /// The buffer holds every record after this position.
     starts_after: JournalCursor,
@@ -23,14 +23,14 @@ pub struct JournalBuffer {
 
 impl JournalBuffer {
     /// Creates an empty buffer for the records that follow the log entry at `index`.
-    pub const fn after_entry(index: u64) -> Self {
+    pub(crate) const fn after_entry(index: u64) -> Self {
         Self {
             records: VecDeque::new(),
             starts_after: (index, u32::MAX),
         }
     }
 
-    pub fn add(&mut self, records: Vec<Record>) {
+    pub(crate) fn add(&mut self, records: Vec<Record>) {
         self.records.extend(records.into_iter().map(Arc::new));
         while self.records.len() > RECORDS_MAX {
             if let Some(oldest) = self.records.pop_front() {
@@ -41,7 +41,7 @@ impl JournalBuffer {
 
     /// Returns up to `limit` records after `after`, oldest first, or `None` if the buffer does not
     /// reach back that far.
-    pub fn after(&self, after: JournalCursor, limit: usize) -> Option<Vec<Arc<Record>>> {
+    pub(crate) fn after(&self, after: JournalCursor, limit: usize) -> Option<Vec<Arc<Record>>> {
         if after < self.starts_after {
             return None;
         }

@@ -16,7 +16,7 @@ pub mod snapshots;
 pub mod watcher;
 
 pub mod agent_link;
-pub mod certificate_expiry;
+pub(crate) mod certificate_expiry;
 pub mod clock;
 pub mod evidence;
 mod journal_buffer;

@@ -38,7 +38,7 @@ const DEBOUNCE: Duration = Duration::from_millis(10);
 const PAUSE_FACTOR: u32 = 10;
 /// How long to wait for a handoff (a leadership transfer). openraft cannot abort one, but it
 /// resolves within a few election timeouts.
-pub const HANDOFF_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const HANDOFF_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 

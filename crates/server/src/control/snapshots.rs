@@ -53,7 +53,7 @@ pub async fn run_approvals(service: Arc<MemberService>, mut stop: watch::Receive
 
 /// Backs up the local database for each snapshot that requires it, and reports the result. If the
 /// daemon stops partway, it starts another backup after it restarts.
-pub async fn run_backups(
+pub(crate) async fn run_backups(
     service: Arc<MemberService>,
     adapter: Arc<Adapter>,
     mut stop: watch::Receiver<bool>,

@@ -20,7 +20,7 @@ use super::service::WriteError;
 use crate::migration::checkpoint;
 
 /// After this long, the leader abandons one of its own proposals and decides again.
-pub const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Effectively unlimited. A tick waits for its commit as long as this member is the leader, and the
 /// next tick reports how long that took.
 const TICK_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);

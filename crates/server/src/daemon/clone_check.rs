@@ -34,7 +34,7 @@ fn last_address(config: &Config) -> Option<String> {
 }
 
 /// Records the configured member address. Blocking.
-pub fn record_address(config: &Config) {
+pub(crate) fn record_address(config: &Config) {
     let address = config.listen.members_address();
     if last_address(config).as_ref() != Some(&address)
         && let Err(error) = json_file::write(&record_path(config), &LastAddress { address })

@@ -40,7 +40,7 @@ pub async fn run(replica: Replica, dirs: DataDirectory) {
 }
 
 /// Reports a fault that may have appeared since the last check.
-pub async fn report_before_exit(replica: &Replica, dirs: &DataDirectory) {
+pub(crate) async fn report_before_exit(replica: &Replica, dirs: &DataDirectory) {
     if let Ok(Some(fault)) = timeout(REPORT_TIMEOUT, find_fault(dirs.clone())).await {
         report(replica, Some(fault), &BTreeSet::new()).await;
     }

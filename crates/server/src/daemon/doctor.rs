@@ -226,7 +226,7 @@ async fn other_nodes(config: &Config) -> Option<Vec<Node>> {
 
 /// Returns a function that runs the host checks for a plan preview and lists the problems. That
 /// function blocks.
-pub fn preview_checks(config: Config, path: PathBuf) -> impl Fn() -> Vec<String> {
+pub(crate) fn preview_checks(config: Config, path: PathBuf) -> impl Fn() -> Vec<String> {
     move || {
         let mut problems = Vec::new();
         run_host_checks(&config, &path, |check_name, problem| {
@@ -238,7 +238,7 @@ pub fn preview_checks(config: Config, path: PathBuf) -> impl Fn() -> Vec<String>
 
 /// Returns a function that runs the configured `[checks]` once and lists those that do not pass.
 /// It lists nothing while an earlier call is running.
-pub fn configured_checks(path: PathBuf) -> impl Fn() -> BoxFuture<'static, Vec<String>> {
+pub(crate) fn configured_checks(path: PathBuf) -> impl Fn() -> BoxFuture<'static, Vec<String>> {
     let lock = Arc::new(tokio::sync::Mutex::new(()));
     move || {
         let (path, guard) = (path.clone(), lock.clone().try_lock_owned());

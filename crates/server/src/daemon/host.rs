@@ -110,7 +110,7 @@ pub fn adapter(config: &Config) -> Result<Arc<Adapter>, Error> {
 }
 
 /// Builds the configured process manager, or detects one if none is configured. Blocking.
-pub fn process_manager(
+pub(crate) fn process_manager(
     config: &Config,
     config_path: &Path,
 ) -> Result<Arc<dyn ProcessManager>, Error> {
@@ -367,7 +367,7 @@ fn socket_path_problems(config: &Config) -> impl Iterator<Item = String> {
 }
 
 /// Returns the `host:port` of a configured database address, or an error if it has no port.
-pub fn database_endpoint(address: &str) -> Result<&str, Error> {
+pub(crate) fn database_endpoint(address: &str) -> Result<&str, Error> {
     let authority = host_and_port(address);
     if authority.contains(':') {
         Ok(authority)

@@ -37,7 +37,7 @@ pub struct Identity {
 /// The contents of `joining.json`, saved before the join request so that a retry is recognized as
 /// the same host. It contains a private key, so it does not implement `Debug`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PendingJoin {
+pub(crate) struct PendingJoin {
     /// A random value by which the cluster recognizes a retry of the same join.
     pub nonce: Digest,
     pub csr_pem: String,
@@ -87,11 +87,11 @@ impl Identity {
 }
 
 impl PendingJoin {
-    pub fn load(data_dir: &Path) -> Result<Option<Self>, Error> {
+    pub(crate) fn load(data_dir: &Path) -> Result<Option<Self>, Error> {
         read(&pending_join_path(data_dir))
     }
 
-    pub fn save(&self, data_dir: &Path) -> Result<(), Error> {
+    pub(crate) fn save(&self, data_dir: &Path) -> Result<(), Error> {
         fail_point("joining.before");
         write(&pending_join_path(data_dir), self)?;
         fail_point("joining.after");
@@ -100,7 +100,7 @@ impl PendingJoin {
 
     /// Deletes the file after a successful join, when the nonce and the copy of the key are no
     /// longer needed.
-    pub fn remove(data_dir: &Path) -> Result<(), Error> {
+    pub(crate) fn remove(data_dir: &Path) -> Result<(), Error> {
         fail_point("joining.forget");
         files::remove_durably(&pending_join_path(data_dir)).map_err(Error::Io)
     }

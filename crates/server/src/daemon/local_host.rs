@@ -51,7 +51,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 const SIZE_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// The daemon's implementation of `LocalHost`.
-pub struct DaemonHost {
+pub(crate) struct DaemonHost {
     /// The readiness that this host reports to load balancers.
     pub readiness: ReadinessSwitch,
     pub paths: HostPaths,

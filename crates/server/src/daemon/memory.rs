@@ -11,7 +11,7 @@ use tokio::time::sleep;
 /// By this time, the daemon has joined the Raft group and found its database.
 const STARTUP_DELAY: Duration = Duration::from_secs(15);
 
-pub async fn trim_after_startup() {
+pub(crate) async fn trim_after_startup() {
     sleep(STARTUP_DELAY).await;
     if let Err(error) = release_code_pages() {
         tracing::debug!(%error, "failed to release memory used during startup");

@@ -43,7 +43,7 @@ pub fn claim(config: &Config, cluster: &str) -> Result<bool, marker::Error> {
 }
 
 /// Repeats `claim` until it no longer has to wait.
-pub async fn claim_when_possible(config: &Config, cluster: &str) {
+pub(crate) async fn claim_when_possible(config: &Config, cluster: &str) {
     loop {
         sleep(RETRY_INTERVAL).await;
         let (config, cluster) = (config.clone(), cluster.to_owned());

@@ -23,10 +23,10 @@ use tokio::runtime::{Builder, Runtime};
 const PRIORITY: i32 = -10;
 
 /// The Tokio runtime on which Raft runs. Dropping it stops its thread.
-pub struct RaftRuntime(Option<Runtime>);
+pub(crate) struct RaftRuntime(Option<Runtime>);
 
 impl RaftRuntime {
-    pub fn start() -> io::Result<Self> {
+    pub(crate) fn start() -> io::Result<Self> {
         // A second worker would be unsafe: see the module documentation. An explicit count also
         // overrides `TOKIO_WORKER_THREADS`.
         let runtime = Builder::new_multi_thread()
@@ -39,7 +39,7 @@ impl RaftRuntime {
     }
 
     /// Runs `work` on the Raft thread. Tasks that it spawns run there too.
-    pub async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> io::Result<T> {

@@ -33,7 +33,7 @@ use crate::migration;
 const LOG_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The state that an earlier membership left on this host.
-pub struct FormerMember {
+pub(crate) struct FormerMember {
     identity: Identity,
     /// Keeps a daemon from running on this host.
     _lock: ExecutorLock,
@@ -51,7 +51,7 @@ pub enum Error {
 impl FormerMember {
     /// Returns `None` if this host has never been a member. Fails if it belongs to a different
     /// cluster than the join token.
-    pub fn find(
+    pub(crate) fn find(
         config: &Config,
         ticket: &JoinTicket,
         dirs: &DataDirectory,
@@ -78,13 +78,13 @@ impl FormerMember {
     }
 
     /// Returns the error for a host that the cluster has not removed yet.
-    pub fn already_member_error(&self, config: &Config) -> bootstrap::Error {
+    pub(crate) fn already_member_error(&self, config: &Config) -> bootstrap::Error {
         member_error(&self.identity, config)
     }
 
     /// Resets the ledger and deletes the old Raft store, after the cluster has admitted this host
     /// as `member`. Idempotent.
-    pub fn clear_state(self, member: MemberId, dirs: &DataDirectory) -> Result<(), Error> {
+    pub(crate) fn clear_state(self, member: MemberId, dirs: &DataDirectory) -> Result<(), Error> {
         // An earlier attempt already completed, and the store may now hold the new member's data.
         if self.identity.member == member {
             return Ok(());
@@ -104,7 +104,7 @@ impl FormerMember {
 
 /// The ledger of a host whose identity and Raft store were set aside. It must be reset, or the host
 /// would reject the instructions for its new membership as outdated.
-pub struct KeptLedger {
+pub(crate) struct KeptLedger {
     file: LedgerFile,
     ledger: Ledger,
     /// Keeps a daemon from running on this host.
@@ -113,7 +113,7 @@ pub struct KeptLedger {
 
 impl KeptLedger {
     /// Returns `None` if there is nothing to reset.
-    pub fn find(config: &Config, dirs: &DataDirectory) -> Result<Option<Self>, Error> {
+    pub(crate) fn find(config: &Config, dirs: &DataDirectory) -> Result<Option<Self>, Error> {
         stored_format::prepare(config).map_err(Error::Format)?;
         let file = LedgerFile::new(&dirs.ledger, &dirs.supervisor);
         let ledger = file.load(&config.node.name).map_err(Error::Ledger)?;
@@ -129,7 +129,7 @@ impl KeptLedger {
         }))
     }
 
-    pub fn reset(self) -> Result<(), Error> {
+    pub(crate) fn reset(self) -> Result<(), Error> {
         self.file
             .save(&self.ledger.reset_for_new_member())
             .map_err(Error::Store)
@@ -138,7 +138,7 @@ impl KeptLedger {
 
 /// Periodically logs how to rejoin while this member's store is outdated. Meanwhile, the host agent
 /// behaves as it does without a quorum.
-pub async fn log_rejoin_instructions(
+pub(crate) async fn log_rejoin_instructions(
     mut participation: watch::Receiver<Participation>,
     node: NodeName,
 ) {

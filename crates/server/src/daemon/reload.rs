@@ -32,7 +32,7 @@ const NO_RESTART: [&str; 16] = [
 ];
 
 /// On each SIGHUP, logs the keys that have changed since the daemon started and need a restart.
-pub async fn warn_of_unapplied_keys(path: PathBuf) {
+pub(crate) async fn warn_of_unapplied_keys(path: PathBuf) {
     let read = async || {
         let path = path.clone();
         run_blocking(move || load(&path, std::env::vars())).await

@@ -37,7 +37,7 @@ struct Boot {
 
 /// Withholds the node if the host has rebooted since a daemon last ran from `data_dir`, and returns
 /// whether it has. This must precede the first readiness check. Blocking.
-pub fn hold_after_boot(switch: &ReadinessSwitch, data_dir: &Path) -> bool {
+pub(crate) fn hold_after_boot(switch: &ReadinessSwitch, data_dir: &Path) -> bool {
     let path = data_dir.join("boot.json");
     let boot = Boot {
         kernel: BootClock::read().ok().map(|clock| clock.now().boot),

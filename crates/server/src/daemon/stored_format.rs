@@ -48,7 +48,7 @@ pub fn prepare(config: &Config) -> Result<(), Error> {
 /// Waits until an operator has raised the cluster version to 2 (`cluster finalize`), then writes
 /// the format number to the Raft store and to the ownership marker next to the database's binary.
 /// Older daemons reject that number, so writing it earlier would prevent a downgrade.
-pub async fn record_when_finalized(config: Config, replica: Replica) {
+pub(crate) async fn record_when_finalized(config: Config, replica: Replica) {
     let mut applied = replica.published().watch_index();
     while replica.state().head.version < Cluster::SECOND {
         if applied.changed().await.is_err() {

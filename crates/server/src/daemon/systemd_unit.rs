@@ -38,7 +38,7 @@ pub struct DaemonUnit {
 
 /// Returns the template instance that runs a configuration file: `db1` for
 /// `/etc/aegis-updates/db1.toml`.
-pub fn instance_name(config_path: &Path) -> Option<String> {
+pub(crate) fn instance_name(config_path: &Path) -> Option<String> {
     let default = Path::new(DEFAULT_PATH);
     let is_instance = config_path != default
         && config_path.parent() == default.parent()
@@ -75,7 +75,7 @@ impl DaemonUnit {
         systemctl(&["is-active", &self.name()]).is_some()
     }
 
-    pub fn is_enabled(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         systemctl(&["is-enabled", &self.name()]).is_some()
     }
 
@@ -100,7 +100,7 @@ impl DaemonUnit {
     }
 
     /// Returns the shell command that adds the exceptions which `config` needs and the unit lacks.
-    pub fn fix_command(&self, config: &Config) -> Option<String> {
+    pub(crate) fn fix_command(&self, config: &Config) -> Option<String> {
         let mut missing = required_settings(config, self.instance.as_deref());
         missing.retain(|setting| !self.definition.lines().any(|line| line == setting));
         let name = self.name();

@@ -12,7 +12,7 @@ use rustix::fs::{MemfdFlags, Mode, fchmod, memfd_create};
 
 /// Returns an `EnvironmentFile=` setting for the variables. The file stays open until this process
 /// exits.
-pub fn file_setting(variables: &[(String, String)]) -> io::Result<String> {
+pub(crate) fn file_setting(variables: &[(String, String)]) -> io::Result<String> {
     let mut file = File::from(memfd_create("environment", MemfdFlags::CLOEXEC)?);
     fchmod(&file, Mode::RUSR)?;
     for (name, value) in variables {
@@ -24,7 +24,7 @@ pub fn file_setting(variables: &[(String, String)]) -> io::Result<String> {
 }
 
 /// Moves the `Environment=` values of a unit's settings into a file, and omits inline credentials.
-pub fn conceal(settings: Vec<String>) -> io::Result<Vec<String>> {
+pub(crate) fn conceal(settings: Vec<String>) -> io::Result<Vec<String>> {
     let (mut public, mut variables) = (Vec::<String>::new(), Vec::new());
     for setting in settings {
         let (key, value) = setting.split_once('=').unwrap_or_default();

@@ -32,7 +32,7 @@ use crate::config::load::load;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Everything that the host agent needs to start.
-pub struct Worker<'a> {
+pub(crate) struct Worker<'a> {
     pub config: &'a Config,
     pub config_path: &'a Path,
     pub dirs: &'a DataDirectory,
@@ -48,7 +48,7 @@ pub struct Worker<'a> {
 
 impl Worker<'_> {
     /// Runs the agent until `stop` changes or the ledger cannot be written.
-    pub async fn run(self, stop: watch::Receiver<bool>) -> Result<(), Error> {
+    pub(crate) async fn run(self, stop: watch::Receiver<bool>) -> Result<(), Error> {
         // Take the lock, then connect to the process manager.
         let path = self.dirs.executor_lock();
         let lock = ExecutorLock::acquire_or_kill(&path, LOCK_TIMEOUT)

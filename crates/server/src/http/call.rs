@@ -296,7 +296,7 @@ pub fn node_name(text: &str) -> Result<NodeName, Problem> {
 
 /// Parses a list of node names, rejecting duplicates. An empty list is passed on, and the state
 /// machine rejects it.
-pub fn parse_node_names(names: &[String]) -> Result<BTreeSet<NodeName>, Problem> {
+pub(crate) fn parse_node_names(names: &[String]) -> Result<BTreeSet<NodeName>, Problem> {
     if names.len() > NODES_MAX {
         let message = format!(
             "the request lists {} nodes, more than a cluster can have",
@@ -322,7 +322,7 @@ pub fn duration(text: &str) -> Result<Millis, Problem> {
 }
 
 /// Checks that a duration is greater than zero and at most `longest`.
-pub fn check_duration_range(time: Millis, longest: Millis) -> Result<Millis, Problem> {
+pub(crate) fn check_duration_range(time: Millis, longest: Millis) -> Result<Millis, Problem> {
     if time.0 > 0 && time <= longest {
         return Ok(time);
     }
@@ -341,6 +341,6 @@ pub fn malformed_body(error: &serde_json::Error) -> Problem {
 }
 
 /// Truncates client input so that it can be quoted in an error message.
-pub fn truncate_input(text: &str) -> String {
+pub(crate) fn truncate_input(text: &str) -> String {
     text.chars().take(80).collect()
 }

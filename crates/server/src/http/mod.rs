@@ -22,7 +22,7 @@ pub mod transport;
 pub mod call;
 pub mod error;
 pub mod error_kind;
-pub mod parameters;
+pub(crate) mod parameters;
 pub mod rejection_status;
 pub mod route;
 

@@ -27,7 +27,7 @@ type CacheEntry = Arc<OnceCell<(Instant, Response<Bytes>)>>;
 
 /// The cached and in-progress responses, by role, path and query.
 #[derive(Default)]
-pub struct ResponseCache(Mutex<BTreeMap<String, CacheEntry>>);
+pub(crate) struct ResponseCache(Mutex<BTreeMap<String, CacheEntry>>);
 
 impl ResponseCache {
     /// Evicts expired entries and returns the entry for `key`.

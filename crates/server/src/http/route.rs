@@ -75,7 +75,7 @@ pub struct ResponseSpec {
 
 pub const JSON: &str = "application/json";
 pub const BYTES: &str = "application/octet-stream";
-pub const EVENTS: &str = "text/event-stream";
+pub(crate) const EVENTS: &str = "text/event-stream";
 
 /// A type that a handler can take as its request body. The body is passed in unread, so that JSON
 /// types can buffer it and uploads can stream it.

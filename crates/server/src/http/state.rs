@@ -20,19 +20,19 @@ use crate::control::service::Service;
 
 /// The maximum size of a JSON request body. Real requests are far smaller, and uploads are streamed
 /// instead.
-pub const BODY_MAX: usize = 1 << 20;
+pub(crate) const BODY_MAX: usize = 1 << 20;
 /// The timeout for reading a JSON request body, so that a slow client cannot tie up a connection.
-pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of open event streams. Each holds a connection and reads the audit journal on
 /// every state change.
-pub const WATCHERS_MAX: usize = 256;
+pub(crate) const WATCHERS_MAX: usize = 256;
 /// The maximum number of open event streams per principal, so that one cannot lock out the others.
 pub const WATCHERS_PER_PRINCIPAL_MAX: usize = WATCHERS_MAX / 2;
 /// A simulation occupies a core for a few seconds.
 const SIMULATIONS_MAX: usize = 2;
 /// The maximum for the `?wait` query parameter, with which a request blocks until its operation
 /// ends. It is this long because one step of a rolling update can take half an hour.
-pub const WAIT_MAX: Duration = Duration::from_secs(6 * 3_600);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(6 * 3_600);
 
 /// The state shared by all requests to one daemon.
 pub struct ApiState {

@@ -33,7 +33,7 @@ use self::catalog::Metric;
 use crate::control::certificate_expiry::Expiries;
 
 /// The media type of the rendered metrics.
-pub const PROMETHEUS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub(crate) const PROMETHEUS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 type Labels = Vec<(&'static str, String)>;
@@ -115,7 +115,7 @@ pub fn text(state: &State, input: &ScrapeInput) -> Result<String, fmt::Error> {
 
 /// Converts OpenMetrics text to the older Prometheus format, in which a counter's metadata has the
 /// name of its samples.
-pub fn to_prometheus_text(open_metrics: &str) -> String {
+pub(crate) fn to_prometheus_text(open_metrics: &str) -> String {
     let counters = open_metrics
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter"));

@@ -44,7 +44,7 @@ struct Checkpoint {
     journal: Vec<(Base64, Base64)>,
 }
 
-pub fn is_checkpoint(payload: &[u8]) -> bool {
+pub(crate) fn is_checkpoint(payload: &[u8]) -> bool {
     payload.first() == Some(&CHECKPOINT_TAG)
 }
 

@@ -16,7 +16,7 @@
 //! Two kinds of data are never rewritten and are converted when they are read: audit journal
 //! records, whose hashes cover their stored form, and log entries that were not yet applied.
 
-pub mod checkpoint;
+pub(crate) mod checkpoint;
 mod convert;
 mod supervisor;
 

@@ -47,7 +47,7 @@ struct ProcessRecord {
 }
 
 /// Stops the old supervisor and converts its state. The daemon starts a new supervisor later.
-pub fn take_over(old_dir: &Path, new_dir: &Path) -> Result<(), Error> {
+pub(crate) fn take_over(old_dir: &Path, new_dir: &Path) -> Result<(), Error> {
     kill_old_supervisor(old_dir).map_err(io_context("end the old supervisor in", old_dir))?;
     let log = old_dir.join("resident.log");
     if log.exists() {

@@ -187,7 +187,7 @@ pub struct Signing {
 }
 
 /// Runs a publisher command and returns the text to print. `reason` is the value of `--reason`.
-pub async fn run_publisher_command(
+pub(crate) async fn run_publisher_command(
     verb: PublisherVerb,
     reason: Option<&str>,
 ) -> Result<String, String> {

@@ -29,7 +29,7 @@ use crate::state_machine::submission::{Position, Submission};
 pub const TERM: u64 = 7;
 pub const PLAN: PlanId = PlanId(1);
 /// How long too few databases may be serving before a loss of quorum is declared.
-pub const GRACE_MS: u64 = 10_000;
+pub(crate) const GRACE_MS: u64 = 10_000;
 
 /// The inputs of one decision. Nodes are named `n1`, `n2` and so on, and `n1` is the leader.
 pub struct Fixture {
@@ -106,7 +106,7 @@ impl Fixture {
     }
 
     /// Returns the node that gets the next grant, or `None` if the decision is not a grant.
-    pub fn next_granted_node(&self) -> Option<String> {
+    pub(crate) fn next_granted_node(&self) -> Option<String> {
         match self.decide().proposal? {
             Command::Grant(grant) => Some(grant.node.to_string()),
             _ => None,
@@ -142,7 +142,7 @@ impl Fixture {
     }
 
     /// Marks the node's database as unhealthy for the last `duration_ms`. Its host stays reachable.
-    pub fn set_unhealthy(&mut self, number: u64, duration_ms: u64) {
+    pub(crate) fn set_unhealthy(&mut self, number: u64, duration_ms: u64) {
         *self.host(number) = Host {
             unhealthy_for: Some(Millis(duration_ms)),
             ..reachable_host(false)
@@ -150,7 +150,7 @@ impl Fixture {
     }
 
     /// Marks the node's host as unreachable for the last `duration_ms`.
-    pub fn set_unreachable(&mut self, number: u64, duration_ms: u64) {
+    pub(crate) fn set_unreachable(&mut self, number: u64, duration_ms: u64) {
         *self.host(number) = Host {
             liveness: Liveness::Unreachable {
                 age: Millis(duration_ms),
@@ -161,11 +161,11 @@ impl Fixture {
     }
 
     /// Marks a voter as not caught up.
-    pub fn set_lagging(&mut self, number: u64) {
+    pub(crate) fn set_lagging(&mut self, number: u64) {
         self.view.voters.insert(MemberId(number), Voter::default());
     }
 
-    pub fn give_slot(&mut self, number: u64) {
+    pub(crate) fn give_slot(&mut self, number: u64) {
         self.node(number).slot = Some(Slot {
             plan: PLAN,
             was_healthy: true,
@@ -176,7 +176,7 @@ impl Fixture {
 
     /// Marks these nodes as updated. `permitted` records that a node was allowed to leave rotation,
     /// so a rollback includes it.
-    pub fn mark_updated(&mut self, numbers: impl IntoIterator<Item = u64>) {
+    pub(crate) fn mark_updated(&mut self, numbers: impl IntoIterator<Item = u64>) {
         for number in numbers {
             self.progress(number).status = progress::Status::Updated;
             self.progress(number).permitted = true;
@@ -184,7 +184,7 @@ impl Fixture {
     }
 
     /// Starts a rollback of all nodes.
-    pub fn begin_rollback(&mut self) {
+    pub(crate) fn begin_rollback(&mut self) {
         self.plan().status = Status::RollingBack;
         self.plan().rollback = Some(RollbackCause {
             scope: Scope::All,

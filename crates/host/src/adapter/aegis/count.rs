@@ -30,7 +30,7 @@ pub(super) const SERIES_PATH: &str = "/api/v1/timeseries/query";
 
 /// The paths in the data directory that hold each model. The vault has none worth restoring,
 /// because its key does not survive a restart.
-pub const MODEL_FILES: [(&str, &[&str]); 8] = [
+pub(crate) const MODEL_FILES: [(&str, &[&str]); 8] = [
     (REPLICATED_MODEL, &["databases", "wal"]),
     ("keys", &["kv_store.json"]),
     ("documents", &["documents"]),
@@ -57,7 +57,7 @@ struct Series {
 /// peers does not set it. The daemon's requests rotate through an address range that is reserved
 /// for documentation. They therefore do not use up the peers' allowance, and rarely reach the limit
 /// themselves.
-pub fn next_forwarded_for() -> String {
+pub(crate) fn next_forwarded_for() -> String {
     static NEXT: AtomicU8 = AtomicU8::new(0);
     format!("198.51.100.{}", NEXT.fetch_add(1, Ordering::Relaxed))
 }

@@ -19,7 +19,7 @@ use crate::protection::io_failure;
 use crate::storage::files::io_context;
 
 /// The name of the model, and of its directory.
-pub const DOCUMENTS_MODEL: &str = "documents";
+pub(crate) const DOCUMENTS_MODEL: &str = "documents";
 
 #[derive(Deserialize)]
 struct Document {

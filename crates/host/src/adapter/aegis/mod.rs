@@ -5,12 +5,12 @@
 //! rejoined. Aegis saves its data when it stops, so there is no flush request. The adapter ignores
 //! what Aegis reports about leadership.
 
-pub mod count;
+pub(crate) mod count;
 pub mod documents;
-pub mod shield;
-pub mod survey;
+pub(crate) mod shield;
+pub(crate) mod survey;
 mod values;
-pub mod vault;
+pub(crate) mod vault;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -31,7 +31,7 @@ use super::{Error, HealthSample, Peer, PeerView, Probe, RejoinEvidence, request}
 use crate::protection::FENCE_SOURCE;
 
 /// The administrator that a trial creates in its copy of the data.
-pub const TRIAL_USER: &str = "aegis-updates-trial";
+pub(crate) const TRIAL_USER: &str = "aegis-updates-trial";
 /// The server's error message if an encrypted backup is requested but it has no key.
 const NO_ENCRYPTION_KEY_MESSAGE: &str = "AEGIS_ENCRYPTION_KEY environment variable not set";
 

@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 use super::Aegis;
 use super::count::{bad_response, encode_path_segment};
 
-pub const VAULT_MODEL: &str = "vault";
-pub const TRANSIT_KEYS: &str = "transit keys";
+pub(crate) const VAULT_MODEL: &str = "vault";
+pub(crate) const TRANSIT_KEYS: &str = "transit keys";
 const SECRETS_PATH: &str = "/api/v1/vault/secrets";
 /// `{"secrets":{}}`, with the nonce and the tag of its encryption.
 const EMPTY_VAULT_BYTES: u64 = 42;

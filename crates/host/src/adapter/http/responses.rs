@@ -68,7 +68,7 @@ impl Http {
 }
 
 impl Responses<'_> {
-    pub fn has_output(&self) -> bool {
+    pub(crate) fn has_output(&self) -> bool {
         self.results.iter().any(|(_, result)| result.is_ok())
     }
 

@@ -48,7 +48,7 @@ impl Compression {
 }
 
 /// Removes any compression. Returns the first bytes of the content, and a reader for all of it.
-pub fn decompress(mut stream: Stream<'_>) -> io::Result<(Vec<u8>, Stream<'_>)> {
+pub(crate) fn decompress(mut stream: Stream<'_>) -> io::Result<(Vec<u8>, Stream<'_>)> {
     let mut layers = 0;
     loop {
         let mut start = Vec::new();

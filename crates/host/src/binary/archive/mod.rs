@@ -51,7 +51,7 @@ pub fn is_archive(file: &File) -> bool {
 }
 
 /// Like `is_archive`, for the first `SIGNATURE_SIZE` bytes of a file.
-pub fn starts_archive(start: &[u8]) -> bool {
+pub(crate) fn starts_archive(start: &[u8]) -> bool {
     Compression::detect(start).is_some() || is_zip(start) || is_tar(start)
 }
 
@@ -102,7 +102,7 @@ fn from_start(mut file: &File) -> io::Result<BufReader<&File>> {
 /// If `file` is an archive, the binary is extracted into the same directory and named after its
 /// digest, and the archive is kept. If there are several binaries, the one with the same file name
 /// as `installed` is selected.
-pub async fn resolve_binary(
+pub(crate) async fn resolve_binary(
     file: PathBuf,
     digest: Digest,
     installed: PathBuf,
@@ -327,7 +327,7 @@ fn for_each_binary<T>(
 }
 
 /// Calls `visit` for each regular file, until it returns `Some`. Skips links and devices.
-pub fn for_each_file<T>(
+pub(crate) fn for_each_file<T>(
     archive: &File,
     mut visit: impl FnMut(&Path, &mut dyn Read) -> io::Result<Option<T>>,
 ) -> io::Result<Option<T>> {

@@ -19,14 +19,14 @@ const BLOCK_SIZE: usize = 512;
 const REGIONS_MAX: u64 = 1 << 20;
 
 /// The real name and size of a sparse file in PAX format 1.0.
-pub struct PaxSparse {
+pub(crate) struct PaxSparse {
     pub name: PathBuf,
     size: u64,
 }
 
 impl PaxSparse {
     /// Returns `None` for any other entry, and an error for the obsolete formats 0.0 and 0.1.
-    pub fn of(entry: &mut Entry<'_, impl Read>) -> io::Result<Option<Self>> {
+    pub(crate) fn of(entry: &mut Entry<'_, impl Read>) -> io::Result<Option<Self>> {
         let (mut name, mut size, mut is_sparse) = (None, None, false);
         for extension in entry.pax_extensions()?.into_iter().flatten() {
             let extension = extension?;
@@ -54,7 +54,7 @@ impl PaxSparse {
 
     /// Returns a reader for the file's content. The entry's data starts with a map of its regions:
     /// decimal numbers, one per line, padded to a whole block.
-    pub fn expand<R: Read>(&self, mut data: R) -> io::Result<Expanded<R>> {
+    pub(crate) fn expand<R: Read>(&self, mut data: R) -> io::Result<Expanded<R>> {
         let corrupt = || {
             violation(
                 ArchiveFault::Corrupt,
@@ -105,7 +105,7 @@ enum Run {
     Data(u64),
 }
 
-pub struct Expanded<R> {
+pub(crate) struct Expanded<R> {
     data: R,
     runs: VecDeque<Run>,
 }

@@ -71,7 +71,7 @@ pub async fn download_binary(
 
 /// Like `download_binary`, but reads from any source: a release server, another cluster member or
 /// an upload.
-pub async fn download_from(
+pub(crate) async fn download_from(
     source: &dyn ArtifactSource,
     directory: &Path,
     expected: &Digest,
@@ -104,7 +104,7 @@ pub async fn download_from(
 
 /// Downloads a file with the digest `expected`, and returns it open and already deleted. Nothing
 /// is extracted from it.
-pub async fn download_unnamed(
+pub(crate) async fn download_unnamed(
     source: &dyn ArtifactSource,
     directory: &Path,
     expected: &Digest,
@@ -126,7 +126,10 @@ pub async fn download_unnamed(
 }
 
 /// Returns the file with this digest if `directory` already has an intact copy.
-pub async fn find_local(directory: &Path, expected: &Digest) -> Result<Option<Downloaded>, Error> {
+pub(crate) async fn find_local(
+    directory: &Path,
+    expected: &Digest,
+) -> Result<Option<Downloaded>, Error> {
     let path = directory.join(expected.to_string());
     let existing = verified_size(&path, expected).await?;
     Ok(existing.map(|size| Downloaded {

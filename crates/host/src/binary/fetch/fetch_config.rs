@@ -170,7 +170,7 @@ impl fmt::Debug for FetchConfig {
 }
 
 /// Selects the headers that may be sent to `url`. Called again for each redirect target.
-pub fn headers_for(headers: &[ScopedHeader], url: &Url) -> HeaderMap {
+pub(crate) fn headers_for(headers: &[ScopedHeader], url: &Url) -> HeaderMap {
     let matching = headers.iter().filter(|header| header.scope.covers(url));
     matching
         .map(|header| (header.name.clone(), header.value.clone()))

@@ -109,7 +109,7 @@ impl FetchError {
 }
 
 /// Names the endpoint that a request for `url` connects to: the proxy, or `host:port`.
-pub fn endpoint_name(url: &Url, proxy: Option<&str>) -> String {
+pub(crate) fn endpoint_name(url: &Url, proxy: Option<&str>) -> String {
     let host = url.host_str().unwrap_or_default();
     match (proxy, url.port_or_known_default()) {
         (Some(proxy), _) => format!("the proxy {proxy}"),
@@ -119,7 +119,7 @@ pub fn endpoint_name(url: &Url, proxy: Option<&str>) -> String {
 }
 
 /// Returns advice to append to the message for an HTTP error status, or an empty string.
-pub fn status_hint(status: u16, proxy: Option<&str>) -> String {
+pub(crate) fn status_hint(status: u16, proxy: Option<&str>) -> String {
     match (status, proxy) {
         (401 | 403, _) => "; set `origins.headers_file` if the server requires a token, or check whether a signed URL has expired".to_owned(),
         (404 | 410, _) => "; check the version and file name in the URL. A private server may also return this status if the \

@@ -4,9 +4,9 @@
 //! `origin`, `peer_fetch` and `upload` each implement the trait in `source`. `download` reads from
 //! any of them, verifies the digest and stores the file.
 
-pub mod checksums;
+pub(crate) mod checksums;
 pub mod download;
-pub mod fetch_config;
+pub(crate) mod fetch_config;
 pub mod fetch_error;
 pub mod origin;
 pub mod peer_fetch;

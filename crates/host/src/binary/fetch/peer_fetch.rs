@@ -164,7 +164,7 @@ pub async fn fetch(
 
 /// Fetches a previous binary from any member that has it. A rebuilt host has no backups of its own
 /// to roll back to.
-pub async fn fetch_previous_binary(
+pub(crate) async fn fetch_previous_binary(
     link: &dyn ClusterLink,
     directory: &Path,
     expected: &Digest,

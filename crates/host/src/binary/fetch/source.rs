@@ -52,7 +52,10 @@ pub trait ArtifactSource: Send + Sync {
 }
 
 /// Reads a small artifact into memory.
-pub async fn read_to_vec(source: &dyn ArtifactSource, limits: &Limits) -> Result<Vec<u8>, Error> {
+pub(crate) async fn read_to_vec(
+    source: &dyn ArtifactSource,
+    limits: &Limits,
+) -> Result<Vec<u8>, Error> {
     let (chunks, mut receiver) = mpsc::channel(1);
     let mut transfer = Transfer::new(source, limits, chunks);
     let sending = async move { source.send(&mut transfer).await };

@@ -16,7 +16,7 @@ const KERNEL_MANAGED: [&[u8]; 1] = [b"security.selinux"];
 
 /// Copies the attributes of `installed` to `new`. The owner is set first, because changing it
 /// clears the set-ID bits and capabilities. `path` is used only in errors.
-pub fn preserve(installed: &File, new: &File, path: &Path) -> Result<(), Error> {
+pub(crate) fn preserve(installed: &File, new: &File, path: &Path) -> Result<(), Error> {
     let wanted = installed.metadata().map_err(apply_error("stat", path))?;
     let current = new.metadata().map_err(apply_error("stat", path))?;
     if (wanted.uid(), wanted.gid()) != (current.uid(), current.gid()) {
@@ -43,7 +43,7 @@ pub fn preserve(installed: &File, new: &File, path: &Path) -> Result<(), Error> 
 }
 
 /// Whether `new` already has all the attributes of `installed`.
-pub fn are_preserved(installed: &File, new: &File, path: &Path) -> Result<bool, Error> {
+pub(crate) fn are_preserved(installed: &File, new: &File, path: &Path) -> Result<bool, Error> {
     let wanted = installed.metadata().map_err(apply_error("stat", path))?;
     let current = new.metadata().map_err(apply_error("stat", path))?;
     let owner_and_mode = |metadata: &Metadata| (metadata.uid(), metadata.gid(), metadata.mode());

@@ -22,17 +22,17 @@ const SLOW_SYNC: Duration = Duration::from_millis(50);
 
 /// Copies `from` into the empty file `to`, preserving holes. The cursor of `from` must be at the
 /// start.
-pub fn copy_contents(from: &File, to: &File) -> io::Result<()> {
+pub(crate) fn copy_contents(from: &File, to: &File) -> io::Result<()> {
     copy_cancellable(from, to, &AtomicBool::new(true))
 }
 
 /// Like `copy_contents`, but fails as soon as `keep_going` becomes false.
-pub fn copy_cancellable(from: &File, to: &File, keep_going: &AtomicBool) -> io::Result<()> {
+fn copy_cancellable(from: &File, to: &File, keep_going: &AtomicBool) -> io::Result<()> {
     copy_through(from, ThrottledWriter::new(to), keep_going)
 }
 
 /// Like `copy_contents`, but does not pause on a low-priority thread.
-pub fn copy_unpaced(from: &File, to: &File) -> io::Result<()> {
+pub(crate) fn copy_unpaced(from: &File, to: &File) -> io::Result<()> {
     copy_through(
         from,
         ThrottledWriter::with_pacing(to, false),
@@ -109,7 +109,7 @@ fn next_data(file: &File, offset: u64, length: u64) -> io::Result<Option<(u64, u
 ///
 /// On a low-priority thread, it syncs small batches and pauses after each, so that a sync of the
 /// database waits for one batch at most.
-pub struct ThrottledWriter<'a> {
+pub(crate) struct ThrottledWriter<'a> {
     file: &'a File,
     unsynced: usize,
     batch_size: usize,
@@ -117,7 +117,7 @@ pub struct ThrottledWriter<'a> {
 }
 
 impl<'a> ThrottledWriter<'a> {
-    pub fn new(file: &'a File) -> Self {
+    pub(crate) fn new(file: &'a File) -> Self {
         Self::with_pacing(file, background::has_low_priority())
     }
 

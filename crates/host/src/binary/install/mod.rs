@@ -1,7 +1,7 @@
 //! Backs up the installed binary and replaces it atomically.
 
 pub mod apply;
-pub mod attributes;
+pub(crate) mod attributes;
 pub mod backup;
 pub mod copy;
 pub mod start_lock;

@@ -70,7 +70,7 @@ pub fn lock(install: &Install) -> Result<(), Error> {
 }
 
 /// Restores the installed binary's execute permission and removes the lock file.
-pub fn unlock(install: &Install) -> Result<(), Error> {
+pub(crate) fn unlock(install: &Install) -> Result<(), Error> {
     if let Some(mode) = saved_mode(install)?.filter(|_| is_locked(install)) {
         let path = install.program();
         let unlocked = File::open(path).and_then(|file| set_mode(&file, mode));

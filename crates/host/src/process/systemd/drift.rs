@@ -13,14 +13,14 @@ use crate::process::launch_inputs::{LaunchInputs, read_start};
 use crate::process::proc;
 
 /// The command line and environment of a database that its unit runs without a wrapper.
-pub struct DirectProcess {
+pub(crate) struct DirectProcess {
     pub arguments: Vec<String>,
     pub environment: BTreeMap<String, String>,
 }
 
 impl DirectProcess {
     /// Returns `None` if the unit starts process `pid` through a wrapper, or it cannot be read.
-    pub fn read(properties: &Properties, pid: u32) -> Option<Self> {
+    pub(crate) fn read(properties: &Properties, pid: u32) -> Option<Self> {
         // Both are empty for a moment while the process is executing a new program.
         let arguments = proc::command_line(pid).filter(|words| !words.concat().is_empty())?;
         let environment = proc::environment(pid).filter(|variables| !variables.is_empty())?;
@@ -35,7 +35,7 @@ impl DirectProcess {
     }
 
     /// Describes how a restart would change the arguments or the environment.
-    pub fn drift(&self, unit: &str, properties: &Properties) -> Option<String> {
+    pub(crate) fn drift(&self, unit: &str, properties: &Properties) -> Option<String> {
         // systemd expands variables only at start, so such a command line cannot be compared.
         let configured = command_line(properties).filter(|line| !line.contains('$'));
         if let Some(configured) = configured.filter(|line| *line != self.arguments.join(" ")) {
@@ -57,7 +57,7 @@ impl DirectProcess {
 }
 
 /// Returns the settings and files that determine how the unit starts process `pid`. Blocking.
-pub fn launch_inputs(properties: &Properties, pid: u32, is_direct: bool) -> LaunchInputs {
+pub(crate) fn launch_inputs(properties: &Properties, pid: u32, is_direct: bool) -> LaunchInputs {
     let mut inputs = LaunchInputs::default();
     let command_line = command_line(properties).unwrap_or_default();
     let environment_files = properties.get("EnvironmentFiles");

@@ -9,7 +9,7 @@ use super::Properties;
 use crate::process::proc;
 
 /// Programs that only set up another program and run it.
-pub const WRAPPERS: [&str; 19] = [
+pub(crate) const WRAPPERS: [&str; 19] = [
     "ash", "bash", "chrt", "dash", "env", "flock", "ionice", "ksh", "nice", "nohup", "numactl",
     "prlimit", "runuser", "setpriv", "sh", "su", "sudo", "taskset", "zsh",
 ];
@@ -38,7 +38,7 @@ pub fn unit_of(group: &str) -> Option<String> {
 }
 
 /// Returns whether process `pid` is in the control group of `unit`.
-pub fn is_in_unit(pid: u32, unit: &str) -> bool {
+pub(crate) fn is_in_unit(pid: u32, unit: &str) -> bool {
     proc::control_group(pid).is_some_and(|group| unit_of(&group).as_deref() == Some(unit))
 }
 

@@ -107,12 +107,12 @@ impl Control {
         }
     }
 
-    pub fn queue_directory(&self) -> PathBuf {
+    pub(crate) fn queue_directory(&self) -> PathBuf {
         self.directory.join("queue")
     }
 
     /// Returns the directory that keeps rejected and in-doubt statements for an operator.
-    pub fn skipped_directory(&self) -> PathBuf {
+    pub(crate) fn skipped_directory(&self) -> PathBuf {
         self.directory.join("skipped")
     }
 
@@ -128,18 +128,18 @@ impl Control {
         self.touch("release")
     }
 
-    pub fn renew_lease(&self) -> Result<(), String> {
+    pub(crate) fn renew_lease(&self) -> Result<(), String> {
         self.touch("lease")
     }
 
     /// Whether the replay may start, because the daemon has allowed it or its lease has expired.
-    pub fn is_released(&self) -> bool {
+    pub(crate) fn is_released(&self) -> bool {
         let renewed = fs::metadata(self.directory.join("lease")).and_then(|lease| lease.modified());
         let is_expired = renewed.map_or(true, |at| at.elapsed().is_ok_and(|age| age > LEASE));
         is_expired || self.directory.join("release").exists()
     }
 
-    pub fn set_active(&self, active: bool) -> Result<(), String> {
+    pub(crate) fn set_active(&self, active: bool) -> Result<(), String> {
         if active {
             self.touch("active")
         } else {
@@ -148,7 +148,7 @@ impl Control {
     }
 
     /// Records whether a listener that is still running has removed its rules.
-    pub fn set_open(&self, is_open: bool) -> Result<(), String> {
+    pub(crate) fn set_open(&self, is_open: bool) -> Result<(), String> {
         if is_open {
             self.touch("open")
         } else {
@@ -156,7 +156,7 @@ impl Control {
         }
     }
 
-    pub fn set_marker(&self, may_refuse: bool) -> Result<(), String> {
+    pub(crate) fn set_marker(&self, may_refuse: bool) -> Result<(), String> {
         if may_refuse {
             self.touch("marker")
         } else {
@@ -173,7 +173,7 @@ impl Control {
     }
 
     /// Ends the fence. It must be called before anything can write to the database.
-    pub fn lower_fence(&self) -> Result<(), String> {
+    pub(crate) fn lower_fence(&self) -> Result<(), String> {
         self.remove("fence")
     }
 
@@ -194,7 +194,7 @@ impl Control {
     }
 
     /// Whether a listener is running and receives the peers' writes.
-    pub fn is_intercepting_writes(&self) -> bool {
+    pub(crate) fn is_intercepting_writes(&self) -> bool {
         self.is_active() && self.is_running()
     }
 
@@ -210,7 +210,7 @@ impl Control {
     }
 
     /// Returns the number of stored statements that have not been replayed.
-    pub fn pending_count(&self) -> usize {
+    pub(crate) fn pending_count(&self) -> usize {
         fs::read_dir(self.queue_directory()).map_or(0, Iterator::count)
     }
 
@@ -236,12 +236,12 @@ impl Control {
         Ok(report.map_err(describe)?.unwrap_or_default())
     }
 
-    pub fn save_report(&self, report: &Report) -> Result<(), String> {
+    pub(crate) fn save_report(&self, report: &Report) -> Result<(), String> {
         json_file::write(&self.directory.join("report.json"), report).map_err(describe)
     }
 
     /// Resets the report for a new restart.
-    pub fn clear_report(&self) -> Result<(), String> {
+    pub(crate) fn clear_report(&self) -> Result<(), String> {
         self.renew_lease()?;
         self.save_report(&Report::default())
     }
@@ -251,7 +251,7 @@ impl Control {
         let _ = files::write_durably(&self.directory.join("error"), error.as_bytes(), 0o600);
     }
 
-    pub fn take_error(&self) -> Option<String> {
+    pub(crate) fn take_error(&self) -> Option<String> {
         let error = fs::read_to_string(self.directory.join("error")).ok()?;
         self.remove("error").ok().map(|()| error)
     }

@@ -26,7 +26,7 @@ const BLOCK_BYTES: u64 = 4096;
 /// fill the disk.
 const SKIPPED_KEPT: usize = 1000;
 
-pub struct Queue {
+pub(crate) struct Queue {
     control: Control,
     /// Sequence number and size on disk, oldest first.
     entries: VecDeque<(u64, u64)>,
@@ -38,7 +38,7 @@ pub struct Queue {
 
 impl Queue {
     /// Opens the queue and recovers the statements that an earlier listener process stored.
-    pub fn open(control: Control, bytes_max: u64) -> Result<Self, String> {
+    pub(crate) fn open(control: Control, bytes_max: u64) -> Result<Self, String> {
         let directory = control.queue_directory();
         for directory in [&directory, &control.skipped_directory()] {
             fs::create_dir_all(directory)
@@ -81,7 +81,7 @@ impl Queue {
     }
 
     /// Returns true once the statement is on disk, and false if it was refused.
-    pub fn push(&mut self, statement: &[u8]) -> bool {
+    pub(crate) fn push(&mut self, statement: &[u8]) -> bool {
         let length = statement.len() as u64;
         let fits = self.bytes + length.next_multiple_of(BLOCK_BYTES) <= self.bytes_max;
         if fits
@@ -99,7 +99,7 @@ impl Queue {
 
     /// Marks the oldest statement as being sent and returns it, or returns `None` if the queue is
     /// empty. Call `finish_delivery` with the outcome.
-    pub fn begin_delivery(&mut self) -> Result<Option<Vec<u8>>, String> {
+    pub(crate) fn begin_delivery(&mut self) -> Result<Option<Vec<u8>>, String> {
         let Some(&(sequence, _)) = self.entries.front() else {
             return self.control.save_report(&self.report).map(|()| None);
         };
@@ -113,7 +113,7 @@ impl Queue {
 
     /// Records the outcome for the oldest statement. It stays queued only if it is safe to send
     /// again.
-    pub fn finish_delivery(&mut self, delivery: Delivery) -> Result<(), String> {
+    pub(crate) fn finish_delivery(&mut self, delivery: Delivery) -> Result<(), String> {
         let Some(&(sequence, size)) = self.entries.front() else {
             return Ok(());
         };
@@ -134,12 +134,12 @@ impl Queue {
         self.control.save_report(&self.report)
     }
 
-    pub fn length(&self) -> usize {
+    pub(crate) fn length(&self) -> usize {
         self.entries.len()
     }
 
     /// Records that new writes are let past the stored ones.
-    pub fn note_reordering(&mut self) -> Result<(), String> {
+    pub(crate) fn note_reordering(&mut self) -> Result<(), String> {
         self.report.reordered = true;
         self.control.save_report(&self.report)
     }

@@ -95,7 +95,7 @@ impl Redirect {
     /// Deletes the rules but keeps the chains, which established connections still need. Returns
     /// once they are gone, because until then a peer's write can still arrive at the listener.
     /// Returns `false` if that takes too long.
-    pub async fn stop_redirecting(&mut self) -> bool {
+    pub(crate) async fn stop_redirecting(&mut self) -> bool {
         let line = format!("flush table inet {}\n", self.table);
         // If `nft` has exited, the table is gone already.
         let _ = self.commands.write_all(line.as_bytes()).await;

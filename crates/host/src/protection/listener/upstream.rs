@@ -18,13 +18,13 @@ use tokio::time::timeout;
 
 use crate::adapter::aegis::count::next_forwarded_for;
 
-pub const QUERY_PATH: &str = "/api/v1/query";
+pub(crate) const QUERY_PATH: &str = "/api/v1/query";
 /// Tells the Aegis database not to replicate the statement again.
-pub const REPLICATED_HEADER: &str = "x-aegis-replicated";
+pub(crate) const REPLICATED_HEADER: &str = "x-aegis-replicated";
 /// The socket mark (`SO_MARK`) that exempts a connection from the nftables rule which redirects
 /// peers to the listener. If several nodes share a machine, the listener has a peer's source
 /// address and would otherwise be redirected to itself.
-pub const BYPASS_MARK: u32 = 0xae61;
+pub(crate) const BYPASS_MARK: u32 = 0xae61;
 
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for one statement. It is long because Aegis rewrites the whole database file each
@@ -33,7 +33,7 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(120);
 const RESPONSE_MAX: usize = 1 << 20;
 
 /// The address of the database.
-pub struct Upstream(pub SocketAddr);
+pub(crate) struct Upstream(pub SocketAddr);
 
 /// The outcome of sending one statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub enum Delivery {
 }
 
 impl Upstream {
-    pub async fn is_healthy(&self) -> bool {
+    pub(crate) async fn is_healthy(&self) -> bool {
         let request = Request::get("/health").header(header::HOST, self.0.to_string());
         let Ok(request) = request.body(Body::empty()) else {
             return false;
@@ -57,12 +57,12 @@ impl Upstream {
         matches!(response, Ok(Ok(response)) if response.status().is_success())
     }
 
-    pub async fn is_listening(&self) -> bool {
+    pub(crate) async fn is_listening(&self) -> bool {
         matches!(timeout(HEALTH_TIMEOUT, self.connect()).await, Ok(Ok(_)))
     }
 
     /// Sends a stored statement. It never adds credentials, so it grants no access that the peer lacked.
-    pub async fn deliver(&self, statement: Vec<u8>) -> Delivery {
+    pub(crate) async fn deliver(&self, statement: Vec<u8>) -> Delivery {
         let request = Request::post(QUERY_PATH)
             .header(header::HOST, self.0.to_string())
             .header(header::CONTENT_TYPE, "application/json")
@@ -95,7 +95,10 @@ impl Upstream {
 
     /// Sends a request on a new connection. The error is `InDoubt` if the database may have
     /// received it, and `NotApplied` otherwise.
-    pub async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, Delivery> {
+    pub(crate) async fn send(
+        &self,
+        request: Request<Body>,
+    ) -> Result<Response<Incoming>, Delivery> {
         let stream = self.connect().await.map_err(|_| Delivery::NotApplied)?;
         let handshake = http1::handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = handshake.map_err(|_| Delivery::NotApplied)?;

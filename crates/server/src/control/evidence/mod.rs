@@ -320,7 +320,7 @@ fn voters(consensus: &ConsensusView) -> BTreeMap<MemberId, Voter> {
 }
 
 /// Whether a member currently counts toward a quorum: it is the leader, or is caught up with it.
-pub fn counts_for_quorum(consensus: &ConsensusView, id: u64) -> bool {
+pub(crate) fn counts_for_quorum(consensus: &ConsensusView, id: u64) -> bool {
     let progress = consensus.replication.get(&id);
     id == consensus.id || progress.is_some_and(|progress| caught_up(progress, consensus.last_log))
 }

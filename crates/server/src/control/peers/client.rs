@@ -28,7 +28,7 @@ pub enum PeerCallError {
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Fetches one chunk of a release from another member.
-pub async fn fetch_chunk(
+pub(crate) async fn fetch_chunk(
     peers: &PeerClient,
     to: MemberId,
     request: &wire::ChunkRequest,

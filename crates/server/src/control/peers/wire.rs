@@ -29,16 +29,16 @@ pub const SUBMIT: &str = "/peer/submit";
 pub const PERMIT: &str = "/peer/permit";
 pub const SAMPLE: &str = "/peer/sample";
 /// Reports the sender's disk fault to a voter, or that it has none. Older daemons lack this path.
-pub const DISK: &str = "/peer/disk";
+pub(crate) const DISK: &str = "/peer/disk";
 /// Returns what the cluster is waiting for, as the leader sees it.
-pub const EXPLAIN: &str = "/peer/explain";
+pub(crate) const EXPLAIN: &str = "/peer/explain";
 pub const HOSTS: &str = "/peer/hosts";
 /// Returns the receiver's own latest health sample. Used when there is no leader to serve `HOSTS`.
-pub const OWN_HOST: &str = "/peer/own-host";
-pub const PREVIEW: &str = "/peer/preview";
-pub const HOST_CHECK: &str = "/peer/look";
+pub(crate) const OWN_HOST: &str = "/peer/own-host";
+pub(crate) const PREVIEW: &str = "/peer/preview";
+pub(crate) const HOST_CHECK: &str = "/peer/look";
 /// Returns warnings about what the host's data checks cannot verify. Requires cluster version 2.
-pub const DATA_CAUTIONS: &str = "/peer/data-cautions";
+pub(crate) const DATA_CAUTIONS: &str = "/peer/data-cautions";
 /// Returns the last lines of the receiver's database log.
 pub const LOG: &str = "/peer/log";
 /// Lists the receiver's data-directory copies.
@@ -46,13 +46,13 @@ pub const COPIES: &str = "/peer/copies";
 pub const DELETE_COPY: &str = "/peer/delete-copy";
 pub const MEMBERSHIP: &str = "/peer/steer";
 /// Returns the certificate and key of the cluster's certificate authority (CA).
-pub const AUTHORITY: &str = "/peer/authority";
-pub const CERTIFY: &str = "/peer/certify";
-pub const ROTATE_CA: &str = "/peer/replace-ca";
-pub const CHUNK: &str = "/peer/piece";
+pub(crate) const AUTHORITY: &str = "/peer/authority";
+pub(crate) const CERTIFY: &str = "/peer/certify";
+pub(crate) const ROTATE_CA: &str = "/peer/replace-ca";
+pub(crate) const CHUNK: &str = "/peer/piece";
 /// The response header with a release's total size, sent with a chunk if the member has the whole
 /// file.
-pub const SIZE_HEADER: &str = "x-size";
+pub(crate) const SIZE_HEADER: &str = "x-size";
 
 /// A write that a follower forwards to the leader.
 #[derive(Debug, Serialize, Deserialize)]
@@ -188,7 +188,7 @@ impl HostCheck {
 /// Requests a chunk of a release that the member has or is downloading, starting at `offset`. The
 /// response body is the raw bytes.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct ChunkRequest {
+pub(crate) struct ChunkRequest {
     pub sha256: Digest,
     pub offset: u64,
 }

@@ -37,7 +37,7 @@ pub struct RunningDatabase {
 /// A symbolic link through which the database was started, and whose target has a version in its
 /// name.
 #[derive(Debug, PartialEq, Eq)]
-pub struct VersionLink {
+pub(crate) struct VersionLink {
     pub link: PathBuf,
     /// The binary's path through the link. It equals `link` if that points to the binary itself.
     pub program: PathBuf,
@@ -46,7 +46,7 @@ pub struct VersionLink {
 /// Finds the database that listens on `port`. Without a port, finds all Aegis servers by their
 /// binary's name, or else all databases that have a profile, or else the one on the default port.
 /// They are sorted by port.
-pub fn find_databases(port: Option<u16>) -> Result<Vec<RunningDatabase>, String> {
+pub(crate) fn find_databases(port: Option<u16>) -> Result<Vec<RunningDatabase>, String> {
     let proc_error = |error: std::io::Error| format!("failed to read /proc: {error}");
     let mut pids = Vec::new();
     if port.is_none() {
@@ -147,7 +147,7 @@ impl RunningDatabase {
     }
 
     /// Recognizes Aegis by its name or flags, or else by its health response.
-    pub fn is_aegis(&self) -> bool {
+    pub(crate) fn is_aegis(&self) -> bool {
         let name = self
             .binary
             .file_name()
@@ -180,14 +180,14 @@ impl RunningDatabase {
     }
 
     /// Returns the certificate to trust, if the database serves HTTPS.
-    pub fn tls_certificate(&self) -> Option<PathBuf> {
+    pub(crate) fn tls_certificate(&self) -> Option<PathBuf> {
         match &self.profile {
             Some(profile) => profile.ca_file.clone(),
             None => tls_certificate(&self.launch),
         }
     }
 
-    pub fn version_link(&self) -> Option<VersionLink> {
+    pub(crate) fn version_link(&self) -> Option<VersionLink> {
         version_link(started_as(self.pid)?)
     }
 

@@ -30,7 +30,7 @@ pub const RUNBOOK: &str = "docs/runbooks/damaged-file.md";
 
 /// A file that cannot be used, and what an operator must do about it.
 #[derive(Debug)]
-pub struct Damage {
+pub(crate) struct Damage {
     path: PathBuf,
     cause: io::Error,
     repair: Repair,
@@ -71,7 +71,7 @@ impl Repair {
 }
 
 /// Returns every damaged file on this host.
-pub fn find_all(config: &Config) -> Vec<Damage> {
+pub(crate) fn find_all(config: &Config) -> Vec<Damage> {
     let dirs = DataDirectory::of(config);
     if migration::is_needed(&dirs.data_dir) {
         return Vec::new();
@@ -91,7 +91,7 @@ pub fn find_all(config: &Config) -> Vec<Damage> {
 }
 
 /// Fails if the daemon cannot run on this host's files, and logs the damage that it can run with.
-pub fn check_before_start(config: &Config) -> Result<(), Error> {
+pub(crate) fn check_before_start(config: &Config) -> Result<(), Error> {
     let dirs = DataDirectory::of(config);
     // An invalid marker and a missing identity or key have the exit code of a configuration error.
     let to_error = |damage: Damage| {
@@ -134,7 +134,7 @@ pub fn explain(config: &Config, error: Error) -> Error {
 }
 
 /// Checks the files that `cluster init` and `cluster join` do not replace.
-pub fn check_leftovers(config: &Config) -> Result<(), files::Error> {
+pub(crate) fn check_leftovers(config: &Config) -> Result<(), files::Error> {
     let dirs = DataDirectory::of(config);
     check_identity(config, &dirs)?;
     check_marker(config)?;

@@ -78,7 +78,7 @@ fn has_stale_tokens(api: &ApiState) -> bool {
 ///
 /// Only the routes that replace an administrator accept this. That administrator could otherwise
 /// prevent it by revoking the approvers' tokens. The approvers' signatures are the authorization.
-pub fn recently_revoked_approver(
+pub(crate) fn recently_revoked_approver(
     api: &ApiState,
     headers: &HeaderMap,
     state: &State,
@@ -115,7 +115,7 @@ pub fn bearer(headers: &HeaderMap) -> Result<Option<Secret>, Problem> {
 /// Authenticates a long-running request again, such as an event stream. Returns `None` once a new
 /// request with the same headers would be rejected. Checking the token's name is not enough,
 /// because a rotated or recreated token keeps its name.
-pub fn check_still_valid(
+pub(crate) fn check_still_valid(
     api: &ApiState,
     caller: &Principal,
     headers: &HeaderMap,

@@ -34,7 +34,7 @@ const SIGN_IN_PATHS: [&str; 2] = ["/session", "/whoami"];
 
 /// When a quorum last confirmed this member's state. It starts empty, so a restart gains no time.
 #[derive(Default)]
-pub struct Confirmation(Mutex<Option<Instant>>);
+pub(crate) struct Confirmation(Mutex<Option<Instant>>);
 
 impl Confirmation {
     fn lock(&self) -> MutexGuard<'_, Option<Instant>> {
@@ -43,7 +43,7 @@ impl Confirmation {
 }
 
 /// Returns whether tokens may use `route` without a confirmation.
-pub fn is_monitoring(route: &Route) -> bool {
+pub(crate) fn is_monitoring(route: &Route) -> bool {
     SIGN_IN_PATHS.contains(&route.path) || (!route.is_write() && STATUS_PATHS.contains(&route.path))
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 /// script, stays far below it.
 pub const RATE_PER_S: u64 = 50;
 /// The number of requests that an idle caller can send at once.
-pub const BURST: u64 = 100;
+const BURST: u64 = 100;
 /// Once there are this many buckets, those that have refilled are dropped.
 const BUCKETS_MAX: usize = 1_000;
 

@@ -4,4 +4,4 @@ pub mod allowed_hosts;
 pub mod auth;
 pub mod freshness;
 pub mod limiter;
-pub mod peer_login;
+pub(crate) mod peer_login;

@@ -34,7 +34,7 @@ routes! {
 #[derive(ToSchema)]
 #[schema(value_type = String, format = Binary)]
 #[allow(dead_code)]
-pub struct BinaryFile(Vec<u8>);
+pub(crate) struct BinaryFile(Vec<u8>);
 
 /// A request body that is streamed instead of being parsed as JSON.
 struct UploadBody(Upload);

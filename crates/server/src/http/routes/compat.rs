@@ -108,7 +108,7 @@ async fn execute(call: Call, body: Execute) -> Result<Created<202, ExecuteRespon
 
 /// Reads a plan back after a committed write. If that fails, returns only the plan's ID, because
 /// the write itself has succeeded.
-pub async fn read_back_plan(call: &Call, id: PlanId) -> PlanWriteResponse {
+pub(crate) async fn read_back_plan(call: &Call, id: PlanId) -> PlanWriteResponse {
     let full_plan = call.read_back().await.ok().and_then(|(state_read, _)| {
         let plan = state_read.state.plans.get(&id)?;
         Some(PlanRef::Whole(Box::new(Plan::from_state(

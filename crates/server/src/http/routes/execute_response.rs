@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 use crate::http::call::json;
 use crate::http::route::{Respond, ResponseSpec};
 
-pub struct ExecuteResponse {
+pub(crate) struct ExecuteResponse {
     pub write_response: PlanWriteResponse,
     /// Whether the request waited until the plan ended or paused.
     pub has_waited: bool,

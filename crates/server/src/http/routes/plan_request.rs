@@ -27,7 +27,7 @@ use crate::http::error::Problem;
 use crate::http::error_kind::Kind;
 
 /// The longest drain. A node that is out for longer should be removed from the cluster instead.
-pub const DRAIN_MAX: Millis = Millis::seconds(7 * 24 * 3_600);
+pub(crate) const DRAIN_MAX: Millis = Millis::seconds(7 * 24 * 3_600);
 
 /// A validated request to create a plan.
 pub struct ValidatedPlan {

@@ -175,7 +175,7 @@ pub fn running_versions(state: &State) -> impl Iterator<Item = &str> {
 
 /// Reads the repository's current metadata. If that fails, falls back to the copy in the cluster
 /// state, and also returns the reason.
-pub async fn read_metadata(
+pub(crate) async fn read_metadata(
     call: &Call,
     repository: Repository,
 ) -> Result<(VerifiedRepository, Option<String>), Problem> {

@@ -142,13 +142,13 @@ fn cookie_hash(headers: &HeaderMap) -> Option<Digest> {
 
 /// Returns the hash of the session cookie that authenticates a request. The cookie is ignored if
 /// the request has an `Authorization` header.
-pub fn authenticating_cookie(headers: &HeaderMap) -> Option<Digest> {
+pub(crate) fn authenticating_cookie(headers: &HeaderMap) -> Option<Digest> {
     cookie_hash(headers).filter(|_| !headers.contains_key(header::AUTHORIZATION))
 }
 
 /// Protects against cross-site request forgery. A browser attaches the cookie to requests from any
 /// page, so a write must have the page's custom header and an `Origin` that matches `Host`.
-pub fn check_same_origin(headers: &HeaderMap) -> Result<(), Problem> {
+pub(crate) fn check_same_origin(headers: &HeaderMap) -> Result<(), Problem> {
     let host = header_text(headers, header::HOST.as_str());
     let origin =
         header_text(headers, header::ORIGIN.as_str()).and_then(|origin| origin.split_once("://"));

@@ -58,7 +58,7 @@ fn translate_drain_then(deadlines: &mut Map<String, Value>) -> Result<(), Proble
 
 /// Applies a partial `deadlines` object to a plan's current deadlines. Omitted fields keep their
 /// values.
-pub fn merge_deadlines(current: &Deadlines, input: Value) -> Result<Deadlines, Problem> {
+pub(crate) fn merge_deadlines(current: &Deadlines, input: Value) -> Result<Deadlines, Problem> {
     let mut merged = serde_json::to_value(current).unwrap_or_default();
     check_durations(&merged, &input)?;
     match (&mut merged, input) {

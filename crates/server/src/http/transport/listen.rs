@@ -69,7 +69,7 @@ pub async fn serve_tcp(
 
 /// Like `serve_tcp`, for the local control socket. Requests on it need no token: any process that
 /// can open the socket is authenticated as this host.
-pub async fn serve_unix(listener: UnixListener, router: Router, stop: CancellationToken) {
+pub(crate) async fn serve_unix(listener: UnixListener, router: Router, stop: CancellationToken) {
     let anonymous = ListenerKind::ControlSocket { login_name: None };
     let server = Server::new(router, anonymous, stop);
     loop {

@@ -2,4 +2,4 @@
 
 pub mod certificate;
 pub mod listen;
-pub mod write_timeout;
+pub(crate) mod write_timeout;

@@ -11,10 +11,10 @@ use tokio::time::{Sleep, sleep};
 
 /// A client that reads nothing for this long is gone or malicious. Even the slowest usable link
 /// makes some progress in this time. The total duration of a response is not limited.
-pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A connection whose writes fail once they have made no progress for `limit`.
-pub struct WriteTimeout<S> {
+pub(crate) struct WriteTimeout<S> {
     stream: S,
     limit: Duration,
     /// The timer that runs while a write is pending.
@@ -22,7 +22,7 @@ pub struct WriteTimeout<S> {
 }
 
 impl<S> WriteTimeout<S> {
-    pub const fn new(stream: S, limit: Duration) -> Self {
+    pub(crate) const fn new(stream: S, limit: Duration) -> Self {
         Self {
             stream,
             limit,

@@ -79,14 +79,14 @@ pub fn rollback(is_unhealthy: bool) -> Goal {
 
 /// Whether the daemon crashes just before or just after an effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CrashPoint {
+pub(crate) enum CrashPoint {
     Before,
     After,
 }
 
 /// One host under test. Tests set the public fields to inject faults and read them to check
 /// results.
-pub struct Harness {
+pub(crate) struct Harness {
     pub host: Host,
     /// The ledger as last persisted. Only this survives a crash.
     disk: Ledger,
@@ -158,7 +158,7 @@ pub struct Harness {
 
 impl Harness {
     /// Creates a host whose database is healthy on the old binary.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let ledger = Ledger::new("node-1".parse().expect("a valid node name"));
         let mut model = HostModel::started(old().digest);
         // Both binaries are stored, so that a test can skip staging.
@@ -224,7 +224,7 @@ impl Harness {
     }
 
     /// Returns the short timeouts that every intent in these tests uses.
-    pub fn deadlines() -> Deadlines {
+    pub(crate) fn deadlines() -> Deadlines {
         Deadlines {
             drain_grace: Millis(1_000),
             ready_settle: Millis(500),
@@ -238,13 +238,13 @@ impl Harness {
     }
 
     /// Commits a new generation and delivers it to the machine.
-    pub fn apply_intent(&mut self, goal: Goal) {
+    pub(crate) fn apply_intent(&mut self, goal: Goal) {
         self.commit_intent(goal);
         self.send(Input::AppliedState(self.applied.clone()));
     }
 
     /// Commits a new generation without delivering it yet.
-    pub fn commit_intent(&mut self, goal: Goal) {
+    pub(crate) fn commit_intent(&mut self, goal: Goal) {
         self.applied.generation = self.applied.generation.next();
         self.applied.result = None;
         self.applied.open_permits.clear();
@@ -263,7 +263,7 @@ impl Harness {
     }
 
     /// Returns what a health probe of the model database shows now.
-    pub fn probe(&self) -> HealthProbe {
+    pub(crate) fn probe(&self) -> HealthProbe {
         let digest = self.model.running;
         let healthy = digest.is_some_and(|digest| !self.unhealthy.contains(&digest));
         let version = [old(), new()]
@@ -295,7 +295,7 @@ impl Harness {
     }
 
     /// Advances time in steps of 250 ms, and sends the driver's periodic inputs at each step.
-    pub fn run_for(&mut self, ms: u64) {
+    pub(crate) fn run_for(&mut self, ms: u64) {
         for _ in 0..ms.div_ceil(250) {
             self.now.ms += 250;
             // Each peer's `last_seen` time advances while it can see the database.
@@ -313,7 +313,7 @@ impl Harness {
     }
 
     /// Runs until the log has the answer to the newest generation, and returns it.
-    pub fn finish(&mut self) -> IntentResult {
+    pub(crate) fn finish(&mut self) -> IntentResult {
         for _ in 0..2_000 {
             if let Some(reported) = &self.applied.result {
                 return reported.outcome.clone();
@@ -325,7 +325,7 @@ impl Harness {
 
     /// Whether the reported answer says that the work passed its commit point, the swap of the
     /// binary.
-    pub fn passed_commit_point(&self) -> bool {
+    pub(crate) fn passed_commit_point(&self) -> bool {
         self.applied
             .result
             .as_ref()
@@ -333,7 +333,7 @@ impl Harness {
     }
 
     /// Kills and restarts the daemon. Only the persisted ledger survives.
-    pub fn crash(&mut self) {
+    pub(crate) fn crash(&mut self) {
         let text = serde_json::to_string(&self.disk).expect("the ledger should serialize");
         self.host = Host::new(serde_json::from_str(&text).expect("the ledger should deserialize"));
         self.model.restart_daemon();
@@ -341,7 +341,7 @@ impl Harness {
     }
 
     /// Passes one input to `advance` and performs the resulting actions.
-    pub fn send(&mut self, input: Input) {
+    pub(crate) fn send(&mut self, input: Input) {
         let before = self.host.ledger.clone();
         let actions = advance(&mut self.host, input, self.now);
         // Compare the ledgers without their outboxes, which are checked separately.
@@ -476,19 +476,19 @@ impl Harness {
     }
 
     /// Blocks the next effect with this name until `release` is called.
-    pub fn hold(&mut self, name: &'static str) {
+    pub(crate) fn hold(&mut self, name: &'static str) {
         self.held_name = Some(name);
     }
 
     /// Completes the effect that `hold` blocked.
-    pub fn release(&mut self) {
+    pub(crate) fn release(&mut self) {
         if let Some((id, effect)) = self.held.take() {
             let result = self.apply_effect(effect);
             self.send(Input::EffectDone(EffectDone { id, result }));
         }
     }
 
-    pub fn entered_steps(&self) -> Vec<Step> {
+    pub(crate) fn entered_steps(&self) -> Vec<Step> {
         let steps = self.reports.iter().filter_map(|report| match report {
             Report::Entered(step) => Some(*step),
             _ => None,
@@ -497,7 +497,7 @@ impl Harness {
     }
 
     /// Returns the reported notices, without routine health changes.
-    pub fn notices(&self) -> Vec<&Notice> {
+    pub(crate) fn notices(&self) -> Vec<&Notice> {
         let notices = self.reports.iter().filter_map(|report| match report {
             Report::Noticed(notice) if *notice != Notice::Changed => Some(notice),
             _ => None,
@@ -506,7 +506,7 @@ impl Harness {
     }
 
     /// Asserts that the node is in rotation, runs the installed binary and has no leftover file.
-    pub fn assert_clean(&self) {
+    pub(crate) fn assert_clean(&self) {
         assert_eq!(
             self.model.prepared.filter(|_| !self.is_prepared_early),
             None

@@ -102,7 +102,7 @@ impl Apply for CreateToken {
 /// Otherwise an administrator who is about to be replaced could take over the tokens of the
 /// successor and the approvers, and `ReplaceAdmin` would have nothing left to restore. The
 /// protection lasts until the token expires, or until `ADMIN_UNDO_WINDOW` after its revocation.
-pub fn check_no_takeover(
+pub(crate) fn check_no_takeover(
     state: &State,
     context: &Context<'_>,
     token: &Token,

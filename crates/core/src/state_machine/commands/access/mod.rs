@@ -1,7 +1,7 @@
 //! Commands that manage tokens and administrators.
 
-pub mod advance_epoch;
+pub(crate) mod advance_epoch;
 pub mod create_token;
-pub mod replace_admin;
-pub mod revoke_token;
-pub mod rotate_token;
+pub(crate) mod replace_admin;
+pub(crate) mod revoke_token;
+pub(crate) mod rotate_token;

@@ -54,7 +54,7 @@ impl Apply for UpdateAddresses {
 ///
 /// Two nodes with one address would count one database twice, so the loss of a host could go
 /// unnoticed.
-pub fn check_addresses_unused(
+pub(crate) fn check_addresses_unused(
     state: &State,
     name: &NodeName,
     address: &str,

@@ -1,16 +1,16 @@
 //! Commands that create, start, steer and end plans.
 
 pub mod approve_plan;
-pub mod cancel_plan;
+pub(crate) mod cancel_plan;
 pub mod create_plan;
 pub mod edit_plan;
-pub mod execute_plan;
-pub mod hold_rolls;
-pub mod override_gate;
-pub mod pause_plan;
-pub mod record_no_return;
-pub mod record_quorum_loss;
-pub mod release_hold;
+pub(crate) mod execute_plan;
+pub(crate) mod hold_rolls;
+pub(crate) mod override_gate;
+pub(crate) mod pause_plan;
+pub(crate) mod record_no_return;
+pub(crate) mod record_quorum_loss;
+pub(crate) mod release_hold;
 pub mod restore_backups;
-pub mod resume_plan;
+pub(crate) mod resume_plan;
 pub mod roll_back_plan;

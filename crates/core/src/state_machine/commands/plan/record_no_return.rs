@@ -22,7 +22,7 @@ pub struct RecordNoReturn {
 
 impl RecordNoReturn {
     /// A rollback in progress must end first, which it does when a host refuses it.
-    pub fn applies_to(plan: &Plan) -> bool {
+    pub(crate) fn applies_to(plan: &Plan) -> bool {
         plan.is_update()
             && !plan.past_point_of_no_return
             && (plan.status.is_final() || plan.rollback.is_none())

@@ -175,7 +175,7 @@ fn targets(state: &State, plan_to_undo: &Plan) -> BTreeMap<NodeName, Binary> {
 
 /// If the node is unhealthy and the last plan that disrupted it was an unfinished restore, returns
 /// the update that was being undone and the node's status in the restore.
-pub fn failed_restore<'a>(state: &'a State, node: &Node) -> Option<(PlanId, &'a Status)> {
+pub(crate) fn failed_restore<'a>(state: &'a State, node: &Node) -> Option<(PlanId, &'a Status)> {
     if node.database.healthy {
         return None;
     }

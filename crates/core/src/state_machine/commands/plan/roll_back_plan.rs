@@ -137,7 +137,7 @@ fn check_node_subset(plan: &Plan, node_subset: Option<&BTreeSet<NodeName>>) -> R
 
 /// Creates and starts a `Rollback` plan that undoes `ended_plan`. `node_subset` limits it to those
 /// nodes.
-pub fn start_rollback_plan(
+pub(crate) fn start_rollback_plan(
     state: &mut State,
     context: &mut Context<'_>,
     ended_plan: &Plan,
@@ -163,7 +163,7 @@ pub fn start_rollback_plan(
 }
 
 /// Adds a pending `Rollback` plan after checking that it can start. Returns its ID and its nodes.
-pub fn add_rollback_plan(
+pub(crate) fn add_rollback_plan(
     state: &mut State,
     context: &mut Context<'_>,
     ended_plan: &Plan,
@@ -240,7 +240,7 @@ pub fn targets(state: &State, ended_plan: &Plan) -> BTreeMap<NodeName, Binary> {
 ///
 /// Such a node no longer runs the release, so without this rule no rollback could retry it. Members
 /// below cluster version 3 do not select it.
-pub fn failed_rollback_target<'a>(
+pub(crate) fn failed_rollback_target<'a>(
     state: &State,
     update: &'a Plan,
     name: &NodeName,

@@ -86,7 +86,7 @@ pub fn due(state: &State) -> Option<(&Plan, BTreeSet<NodeName>)> {
 
 /// Returns each node that will be rolled back automatically, with the update that installed its
 /// revoked release.
-pub fn pending_rollbacks(
+pub(crate) fn pending_rollbacks(
     state: &State,
 ) -> impl Iterator<Item = (&Plan, NodeName, RollbackTiming<'_>)> {
     let plans = state.plans.values().rev();

@@ -52,7 +52,7 @@ impl Apply for RollNewest {
 }
 
 /// Returns the newest signed release that every node can upgrade to directly.
-pub fn newest_installable(state: &State) -> Option<&Release> {
+pub(crate) fn newest_installable(state: &State) -> Option<&Release> {
     newest_of(state, state.repositories.get(&())?)
 }
 

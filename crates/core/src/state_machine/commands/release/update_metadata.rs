@@ -54,7 +54,7 @@ impl Apply for UpdateMetadata {
 
 /// Returns the audit events (journal facts) for what `newer` adds: releases that are newer than all
 /// known ones, and disputes, in which an independent builder produced a different binary.
-pub fn change_facts(current: &Metadata, newer: &Metadata) -> Vec<Fact> {
+pub(crate) fn change_facts(current: &Metadata, newer: &Metadata) -> Vec<Fact> {
     let is_new = |release: &&Release| {
         current
             .offers

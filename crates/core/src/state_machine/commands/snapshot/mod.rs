@@ -1,8 +1,8 @@
 //! Commands for state snapshots, journal pruning and restoring a backup.
 
-pub mod abort_snapshot;
-pub mod approve_snapshot;
-pub mod propose_snapshot;
-pub mod prune_journal;
-pub mod record_backup;
-pub mod restore_state;
+pub(crate) mod abort_snapshot;
+pub(crate) mod approve_snapshot;
+pub(crate) mod propose_snapshot;
+pub(crate) mod prune_journal;
+pub(crate) mod record_backup;
+pub(crate) mod restore_state;

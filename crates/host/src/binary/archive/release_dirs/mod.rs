@@ -125,7 +125,7 @@ fn unpacked_from(release_dir: &Path) -> Option<Digest> {
 
 /// Copies a single binary into the store as a release of its own. Does nothing if the host has no
 /// release link. Blocking.
-pub fn store_binary(binary: &Path, install: &Install, digest: &Digest) -> Result<(), Error> {
+pub(crate) fn store_binary(binary: &Path, install: &Install, digest: &Digest) -> Result<(), Error> {
     let Some(store) = install.releases_dir() else {
         return Ok(());
     };
@@ -169,7 +169,7 @@ pub fn root(install: &Install) -> Result<PathBuf, Error> {
 
 /// Adds the installed release to the store, so that a rollback can find it by digest. A directory
 /// outside the store is recorded as a symbolic link. Blocking.
-pub fn register_installed(install: &Install) -> Result<(), Error> {
+pub(crate) fn register_installed(install: &Install) -> Result<(), Error> {
     let Some(store) = install.releases_dir() else {
         return Ok(());
     };
@@ -189,7 +189,7 @@ pub fn register_installed(install: &Install) -> Result<(), Error> {
 }
 
 /// Returns the directory of the stored release whose binary has this digest. Blocking.
-pub fn release_root(digest: &Digest, install: &Install) -> Result<PathBuf, Error> {
+pub(crate) fn release_root(digest: &Digest, install: &Install) -> Result<PathBuf, Error> {
     register_installed(install)?;
     let store = install.releases_dir().unwrap_or_default();
     let release_dir = store.join(digest.to_string());
