@@ -430,14 +430,17 @@ impl ProcessManager for ExternalManager {
                     Ok(())
                 };
             };
-            let mut time_left = stop_timeout;
+            let started = Instant::now();
             if stays_down || self.stop_method.command.is_empty() {
-                self.request_stop(identity, stays_down).await?;
+                let requested = self.request_stop(identity, stays_down).await;
+                // A restart command can time out just before the process exits. `start` checks the rest.
+                if stays_down || identity.is_running() {
+                    requested?;
+                }
             } else {
-                let started = Instant::now();
                 self.run_stop_hook(identity, stop_timeout).await?;
-                time_left = time_left.saturating_sub(started.elapsed());
             }
+            let time_left = stop_timeout.saturating_sub(started.elapsed());
             let wait_for_exit = async {
                 while identity.is_running() {
                     sleep(POLL_INTERVAL).await;
