@@ -10,6 +10,7 @@ use std::time::Duration;
 use aegis_updates_core::base::version::Supported;
 use aegis_updates_testbed::api::Api;
 use aegis_updates_testbed::cluster::cleanup::{kill_processes_under, processes_under};
+use aegis_updates_testbed::ports::lock_path;
 use aegis_updates_testbed::support::origin::Origin;
 use aegis_updates_testbed::wait;
 use rustix::process::{Pid, Signal, kill_process};
@@ -62,7 +63,7 @@ pub fn released_build() -> PathBuf {
 impl Cluster {
     /// Creates the configuration of each node. Nothing is started.
     pub async fn new(program: impl Into<PathBuf>) -> Self {
-        let lock = File::create(std::env::temp_dir().join("aegis-updates-fixture.lock")).unwrap();
+        let lock = File::create(lock_path("fixture.lock")).unwrap();
         lock.lock().unwrap();
         let directory = TempDir::new().unwrap();
         for node in NODES {

@@ -4,6 +4,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::PathBuf;
 
 use rustix::fs::{FlockOperation, flock};
 
@@ -12,7 +13,14 @@ use rustix::fs::{FlockOperation, flock};
 const FIRST_PORT: u16 = 20_000;
 const LAST_PORT: u16 = 31_999;
 
-/// A port that no other demo or test on this machine has leased. Dropping it releases the lease.
+/// Returns a path that this user's test processes share. Each user has their own, because the
+/// locks that a run as root leaves behind are not writable by others.
+pub fn lock_path(name: &str) -> PathBuf {
+    let user = rustix::process::geteuid().as_raw();
+    std::env::temp_dir().join(format!("aegis-updates-{user}-{name}"))
+}
+
+/// A port that no other demo or test of this user has leased. Dropping it releases the lease.
 #[derive(Debug)]
 pub struct Port {
     /// Loopback, unless the process that uses the port has its own address.
@@ -24,7 +32,7 @@ pub struct Port {
 impl Port {
     /// Leases the first port that is neither locked by another process nor in use.
     pub fn lease() -> io::Result<Self> {
-        let directory = std::env::temp_dir().join("aegis-updates-test-ports");
+        let directory = lock_path("test-ports");
         fs::create_dir_all(&directory)?;
         // Each process starts at a different offset to reduce contention.
         let span = LAST_PORT - FIRST_PORT + 1;
