@@ -246,6 +246,8 @@ mod tests {
     /// machine's systemd.
     fn dpkg(root: &Path, arguments: &[&str]) {
         let output = Command::new("dpkg")
+            // dpkg requires `ldconfig` in the path, and only root's has it.
+            .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")
             .arg(format!("--root={}", root.display()))
             .args([
                 "--force-script-chrootless",
