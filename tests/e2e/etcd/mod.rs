@@ -1,5 +1,5 @@
 //! The shared fixture for tests that update three real etcd members with the profile in
-//! `deploy/etcd`. `cargo xtask test` installs both versions.
+//! `deploy/etcd`. `cargo xtask test --real` installs both versions.
 
 pub mod client;
 mod network;
@@ -41,7 +41,7 @@ pub fn releases() -> Option<[Release; 2]> {
     let old = std::env::var_os("TESTED_OLD_ETCD").and_then(|path| release(path.as_ref()));
     let both = old.zip(release("/usr/bin/etcd".as_ref()));
     if both.is_none() {
-        println!("skipped: needs the two versions of etcd that `cargo xtask test` installs");
+        println!("skipped: needs the two versions of etcd that `cargo xtask test --real` installs");
     }
     both.map(Into::into)
 }

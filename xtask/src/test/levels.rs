@@ -43,6 +43,7 @@ const REAL_TESTS: &[(&str, &str)] = &[
     ("e2e", "^administration::backup_restores_state"),
     ("fuzz", "^schema::"),
     ("host", "^interop::|_with_securesystemslib$"),
+    ("host", "^repository_lifetime::plain_and_delegated_targets"),
     ("host", "^release_formats::every_archive_form"),
 ];
 
