@@ -179,12 +179,7 @@ impl Rig {
         // Build the service on top of the member, and serve the API from it.
         let clock = Arc::new(SystemClock::new().unwrap());
         let evidence = Arc::new(SampleStore::default());
-        // An unoptimized build on a busy machine can exceed the default for the largest writes.
-        let timeouts = Timeouts {
-            write: TIMEOUT,
-            ..Timeouts::default()
-        };
-        let replica = Replica::new(member, published, evidence, clock, timeouts);
+        let replica = Replica::new(member, published, evidence, clock, Timeouts::default());
         let identity = Identity {
             cluster: CLUSTER.to_owned(),
             node: "node-1".parse().unwrap(),
