@@ -323,7 +323,11 @@ impl ExternalManager {
             true => identity
                 .signal(self.stop_method.signal.to_signal())
                 .map_err(|error| Error::Io(io_context("signal", "the database".as_ref())(error))),
-            false => self.backend.restart().await,
+            false => match self.backend.restart().await {
+                // The command can time out just before the process exits. `start` checks the rest.
+                Err(_) if !identity.is_running() => Ok(()),
+                result => result,
+            },
         }
     }
 
@@ -432,11 +436,7 @@ impl ProcessManager for ExternalManager {
             };
             let started = Instant::now();
             if stays_down || self.stop_method.command.is_empty() {
-                let requested = self.request_stop(identity, stays_down).await;
-                // A restart command can time out just before the process exits. `start` checks the rest.
-                if stays_down || identity.is_running() {
-                    requested?;
-                }
+                self.request_stop(identity, stays_down).await?;
             } else {
                 self.run_stop_hook(identity, stop_timeout).await?;
             }
