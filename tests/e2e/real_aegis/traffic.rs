@@ -193,7 +193,8 @@ impl Client {
                 json!(text(id))
             };
             assert_eq!(record.pointer(value), Some(&expected), "{model:?} {id}");
-            assert!(ids.insert(id), "{model:?} {id} is stored twice");
+            let node = &self.address;
+            assert!(ids.insert(id), "{model:?} {id} is stored twice on {node}");
         }
         ids
     }

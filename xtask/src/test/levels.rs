@@ -31,6 +31,7 @@ const REAL_TESTS: &[(&str, &str)] = &[
     ("host", "^host_changes::read_only_directory"),
     ("host", "^swap::swap_preserves_owner"),
     // Root and nftables, to refuse clients during a restart.
+    ("aegis_updates_host", "^protection::listener::tests::"),
     ("e2e", "^(data_loss|data_rollback|findings)::"),
     // A file system that counts inodes.
     ("aegis_updates_host", "::inodes_are_checked"),

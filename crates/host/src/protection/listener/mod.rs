@@ -17,6 +17,8 @@
 mod control;
 mod queue;
 mod redirect;
+#[cfg(test)]
+mod tests;
 mod upstream;
 
 use std::collections::BTreeSet;

@@ -92,11 +92,12 @@ impl Redirect {
         let _ = self.nft.wait().await;
     }
 
-    /// Deletes the rules but keeps the chains, which established connections still need. Returns
-    /// once they are gone, because until then a peer's write can still arrive at the listener.
-    /// Returns `false` if that takes too long.
+    /// Deletes the redirects and the refusal, but keeps the chains and connection tracking, which
+    /// established connections still need. Returns once the rules are gone, because until then a
+    /// peer's write can still arrive at the listener. Returns `false` if that takes too long.
     pub(crate) async fn stop_redirecting(&mut self) -> bool {
-        let line = format!("flush table inet {}\n", self.table);
+        let flush = |chain: &str| format!("flush chain inet {} {chain}", self.table);
+        let line = [flush("input"), CHAINS.map(flush).join("; ")].join("; ") + "\n";
         // If `nft` has exited, the table is gone already.
         let _ = self.commands.write_all(line.as_bytes()).await;
         let deadline = Instant::now() + INSTALL_TIMEOUT;
@@ -137,6 +138,18 @@ fn ruleset(table: &str, settings: &Settings, port: u16) -> String {
         peers,
         refuses_clients,
     } = settings;
+    // The kernel tracks connections only while some rule needs it, so this one outlives the
+    // redirects. Otherwise the response to a redirected write would never reach the peer, which
+    // would send the write again. The chain has no hook, so no packet passes through it.
+    if !peers.is_empty() {
+        commands.extend([
+            format!("add chain inet {table} tracking"),
+            format!("add rule inet {table} tracking ct state established accept"),
+        ]);
+    }
+    commands.push(format!(
+        "add chain inet {table} input {{ type filter hook input priority 0; }}"
+    ));
     // This rule matches every packet, so it also ends the connections that are open. A redirected
     // connection has the listener's port by the time that it gets here.
     if *refuses_clients {
@@ -146,7 +159,6 @@ fn ruleset(table: &str, settings: &Settings, port: u16) -> String {
             false => format!("ip daddr {bind} tcp dport {port}"),
         };
         commands.extend([
-            format!("add chain {chain} {{ type filter hook input priority 0; }}"),
             format!("add rule {chain} iif lo ip saddr {FENCE_SOURCE} accept"),
             format!(
                 "add rule {chain} meta mark != {BYPASS_MARK} {destination} reject with tcp reset"
