@@ -17,7 +17,8 @@
 //!   the term is on its disk without the number. The other witnesses receive it with the next
 //!   report.
 //! - A member without witnesses does not increment its number. Otherwise a copy from when it was
-//!   the only member would catch up with the number that its later peers hold.
+//!   the only member would catch up with the number that its later peers hold. Nor does an
+//!   outdated store, which would otherwise pass the check after a restart.
 //! - After an idle period, new entries are reported immediately, and then every few seconds. This
 //!   costs one sync per report and none per entry.
 
@@ -60,6 +61,10 @@ impl Reports {
             ..Self::default()
         })
     }
+
+    fn is_outdated(&self, own_id: u64) -> bool {
+        self.peer_numbers.get(&own_id) > Some(&self.number)
+    }
 }
 
 impl Disk {
@@ -69,12 +74,13 @@ impl Disk {
 
     /// Writes `batch` atomically with the next report number, and returns that number. It may be
     /// sent only after a later sync has completed. The number stays the same if there are no
-    /// witnesses.
+    /// witnesses or the store is outdated.
     pub(super) fn write_with_report(&self, mut batch: WriteBatch) -> io::Result<u64> {
         // Hold the lock during the write, so that a lower number is never written after a higher
         // one.
         let mut reports = self.reports();
-        let number = reports.number + u64::from(reports.has_witnesses);
+        let advances = reports.has_witnesses && !reports.is_outdated(self.identity.member);
+        let number = reports.number + u64::from(advances);
         self.database.put_meta(&mut batch, key::REPORT, &number)?;
         self.database.write(batch)?;
         reports.number = number;
@@ -159,7 +165,35 @@ impl Disk {
         if number > self.reports().number {
             self.record_peer_report(own_id, number)?;
         }
-        let reports = self.reports();
-        Ok(reports.peer_numbers.get(&own_id) > Some(&reports.number))
+        Ok(self.reports().is_outdated(own_id))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::fatal::Fatal;
+    use crate::platform::rocks::WriteBatch;
+    use crate::store::{Identity, Presence, Store};
+
+    #[test]
+    fn outdated_store_never_catches_up() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = || {
+            let identity = Identity {
+                cluster: "test".to_owned(),
+                member: 1,
+                incarnation: 1,
+            };
+            let fatal = Fatal::new(|reason| panic!("{reason}"));
+            Store::open(directory.path(), identity, Presence::MayBeNew, fatal).unwrap()
+        };
+        let store = open();
+        store.disk.set_has_witnesses(true);
+        let advance = || store.disk.write_with_report(WriteBatch::default()).unwrap();
+        assert_eq!(advance(), 1);
+        assert!(store.disk.check_outdated(2).unwrap());
+        assert_eq!(advance(), 1);
+        drop(store);
+        assert!(open().disk.check_outdated(0).unwrap());
     }
 }
