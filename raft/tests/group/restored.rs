@@ -10,6 +10,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use aegis_updates_raft::fatal::Fatal;
 use aegis_updates_raft::network::{FaultAction, Faults, MessageKind};
@@ -68,7 +69,7 @@ pub async fn put_via_leader(hosts: &[&Host], key: &str, value: &str) {
                     return;
                 }
             }
-            sleep(std::time::Duration::from_millis(20)).await;
+            sleep(Duration::from_millis(20)).await;
         }
     };
     timeout(LONG_TIMEOUT, retry_loop)
@@ -153,6 +154,50 @@ async fn two_restored_members_do_not_elect_each_other() {
     assert_eq!(first.member.history().diverged_at, None);
     let rows = first.app.rows();
     assert_eq!(rows.get(b"admin".as_slice()), Some(&b"=revoked".to_vec()));
+    shut_down(&[&first, &second, &third]).await;
+}
+
+/// Once the flag is set, delivers member 2's next report to member 1 a second time, much later.
+/// Member 1 sends no reports to member 2, like an idle member, so no response can correct it.
+#[derive(Default)]
+struct LateReport(AtomicBool);
+
+impl LateReport {
+    const DELAY: Duration = Duration::from_secs(2);
+}
+
+impl Faults for LateReport {
+    fn before(&self, from: u64, to: u64, kind: MessageKind) -> FaultAction {
+        match (from, to, kind) {
+            (2, 1, MessageKind::Report) if self.0.swap(false, Ordering::SeqCst) => {
+                FaultAction::Duplicate(Self::DELAY)
+            }
+            (1, 2, MessageKind::Report) => FaultAction::Refuse,
+            _ => FaultAction::Pass,
+        }
+    }
+}
+
+/// Member 2 sends its first report before it knows that it is outdated.
+#[tokio::test(flavor = "multi_thread")]
+async fn late_report_does_not_hide_a_restored_member() {
+    let late_report = Arc::new(LateReport::default());
+    let mut cluster = TestCluster::new();
+    cluster.faults = Some(late_report.clone());
+    let [first, second, third] = <[Host; 3]>::try_from(cluster.form(3).await).ok().unwrap();
+    assert_converged(&[&first, &second, &third]).await;
+    let backup = copy_of(&cluster.store_dir(2));
+    put_via_leader(&[&first], "admin", "revoked").await;
+    assert_converged(&[&first, &second, &third]).await;
+    second.member.shutdown().await;
+    late_report.0.store(true, Ordering::SeqCst);
+    let second = restore_and_start(&mut cluster, 2, &backup).await;
+    wait_for_participation(&second, Participation::Outdated).await;
+    sleep(LateReport::DELAY * 2).await;
+    eventually("member 1 knows that member 2 was restored", || {
+        first.member.history().restored.contains(&2)
+    })
+    .await;
     shut_down(&[&first, &second, &third]).await;
 }
 
