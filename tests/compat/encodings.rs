@@ -3,7 +3,8 @@
 //!
 //! Members of different builds read each other's data, so a change here changes the storage format.
 //! It must be deliberate. A new field needs a default value, or its command must declare the
-//! cluster version that introduced it (`Apply::since`). Run with `UPDATE=1` to accept the change.
+//! cluster version that introduced it (`Apply::min_cluster_version`). Run with `UPDATE=1` to
+//! accept the change.
 
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::access::token::Permission;

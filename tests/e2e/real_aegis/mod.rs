@@ -2,7 +2,7 @@
 //! back, behind HAProxy and under writes. A model is one of Aegis's data models, such as SQL or
 //! documents.
 //!
-//! `cargo xtask test` builds both versions once. The tests need root for nftables.
+//! `cargo xtask test --real` builds both versions once. The tests need root for nftables.
 
 mod interruptions;
 mod leaks;
@@ -78,7 +78,7 @@ pub fn server_path(version: &str) -> Option<PathBuf> {
 pub fn prebuilt_server(version: &str) -> Option<Release> {
     let path = server_path(version).filter(|_| rustix::process::geteuid().is_root());
     let Some(path) = path.filter(|_| Haproxy::is_installed()) else {
-        let why = "needs root, HAProxy and the builds that `cargo xtask test` makes";
+        let why = "needs root, HAProxy and the builds that `cargo xtask test --real` makes";
         assert!(
             std::env::var("NEXTEST_PROFILE").as_deref() != Ok("ci"),
             "{why}"
