@@ -28,7 +28,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Kept short, so that a powered-off peer does not delay a startup that does not need its response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
+const ANNOUNCE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// With fewer voters than this, learners also store reports, so that there are enough witnesses.
 const MIN_VOTERS_WITHOUT_LEARNER_WITNESSES: usize = 3;
 
@@ -163,6 +163,7 @@ impl Reporter {
         peers: BTreeSet<u64>,
     ) -> io::Result<BTreeMap<u64, ReportResponse>> {
         let store = &self.exclusion().describe()?;
+        let restored_before = self.disk.history_view().restored;
         let requests = peers.into_iter().map(|id| async move {
             let response = self
                 .network
@@ -174,6 +175,10 @@ impl Reporter {
         let highest = responses.values().map(|response| response.number).max();
         let highest = highest.unwrap_or(0);
         for (id, response) in &responses {
+            // A response can be older than the news of a restore that arrived in the meantime.
+            if response.store.is_outdated || restored_before.contains(id) {
+                self.disk.set_peer_restored(*id, response.store.is_outdated);
+            }
             self.exclusion().compare(*id, &response.store, highest)?;
         }
         self.exclusion().update(highest)?;
@@ -188,18 +193,20 @@ impl Reporter {
         }
     }
 
-    /// Makes this member's exclusion durable, and reports it to every voter and learner until the
-    /// store is closed. Once is not enough: a peer may process an older report afterwards.
+    /// Makes this member's exclusion durable, and reports it once to every voter and learner. A
+    /// peer that restarts learns of it again from its own startup check.
     async fn announce(&self) -> io::Result<()> {
         self.disk.sync().await?;
         let nodes = self.current_membership().membership.nodes;
-        let mut peers: BTreeSet<u64> = nodes.into_keys().collect();
-        peers.remove(&self.disk.identity().member);
-        loop {
+        let mut pending: BTreeSet<u64> = nodes.into_keys().collect();
+        pending.remove(&self.disk.identity().member);
+        while !pending.is_empty() {
             let number = self.disk.current_report().await?;
-            self.exchange(number, peers.clone()).await?;
-            sleep(ANNOUNCE_INTERVAL).await;
+            let responses = self.exchange(number, pending.clone()).await?;
+            pending.retain(|id| !responses.contains_key(id));
+            sleep(ANNOUNCE_RETRY_DELAY).await;
         }
+        Ok(())
     }
 
     /// Raises a fatal error if this outdated member becomes leader, which is possible with a copy

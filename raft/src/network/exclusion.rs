@@ -48,14 +48,13 @@ impl Exclusion<'_> {
         })
     }
 
-    /// Records what `peer` reports about its store. Call `update` afterwards.
+    /// Compares `peer`'s history with this member's. Call `update` afterwards.
     pub(crate) fn compare(
         &self,
         peer: u64,
         store: &StoreReport,
         known_report: u64,
     ) -> io::Result<()> {
-        self.disk.set_peer_restored(peer, store.is_outdated);
         if !self.is_outdated_sole_voter(known_report)? {
             self.disk.compare_history(peer, &store.history)?;
         }

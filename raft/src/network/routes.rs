@@ -220,7 +220,7 @@ impl Routes {
         }
         let previous_number = self
             .disk
-            .record_peer_report(sender, number)
+            .record_report_request(sender, number, store.is_outdated)
             .map_err(unavailable)?;
         if previous_number < number {
             self.disk.sync().await.map_err(unavailable)?;

@@ -166,7 +166,7 @@ pub(super) struct ReportRequest {
 pub(crate) struct StoreReport {
     pub(super) history: History,
     pub(super) diverged_at: Option<u64>,
-    pub(super) is_outdated: bool,
+    pub(crate) is_outdated: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

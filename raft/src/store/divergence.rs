@@ -85,6 +85,24 @@ impl Disk {
         }
     }
 
+    /// Like `record_peer_report`, and notes whether `peer` was restored. A report from before the
+    /// peer knew of its restore can arrive late, so only a higher number withdraws that note.
+    pub(crate) fn record_report_request(
+        &self,
+        peer: u64,
+        number: u64,
+        is_restored: bool,
+    ) -> io::Result<u64> {
+        let mut comparison = self.comparison();
+        let previous = self.record_peer_report(peer, number)?;
+        if is_restored {
+            comparison.view.restored.insert(peer);
+        } else if number > previous {
+            comparison.view.restored.remove(&peer);
+        }
+        Ok(previous)
+    }
+
     /// Marks the store as diverged if what `peer` has applied contradicts it.
     pub(crate) fn compare_history(&self, peer: u64, history: &History) -> io::Result<()> {
         let conflict = self.comparison().history.conflict(history);

@@ -17,8 +17,9 @@
 //!   the term is on its disk without the number. The other witnesses receive it with the next
 //!   report.
 //! - A member without witnesses does not increment its number. Otherwise a copy from when it was
-//!   the only member would catch up with the number that its later peers hold. Nor does an
-//!   outdated store, which would otherwise pass the check after a restart.
+//!   the only member would catch up with the number that its later peers hold.
+//! - An outdated store does not increment its number. Otherwise it could catch up and pass the
+//!   check after a restart.
 //! - After an idle period, new entries are reported immediately, and then every few seconds. This
 //!   costs one sync per report and none per entry.
 

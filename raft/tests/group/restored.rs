@@ -190,12 +190,19 @@ async fn late_report_does_not_hide_a_restored_member() {
     put_via_leader(&[&first], "admin", "revoked").await;
     assert_converged(&[&first, &second, &third]).await;
     second.member.shutdown().await;
+    let current = copy_of(&cluster.store_dir(2));
     late_report.0.store(true, Ordering::SeqCst);
     let second = restore_and_start(&mut cluster, 2, &backup).await;
     wait_for_participation(&second, Participation::Outdated).await;
     sleep(LateReport::DELAY * 2).await;
     eventually("member 1 knows that member 2 was restored", || {
         first.member.history().restored.contains(&2)
+    })
+    .await;
+    second.member.shutdown().await;
+    let second = restore_and_start(&mut cluster, 2, &current).await;
+    eventually("member 1 knows that the current store is back", || {
+        first.member.history().restored.is_empty()
     })
     .await;
     shut_down(&[&first, &second, &third]).await;
