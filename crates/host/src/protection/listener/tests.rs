@@ -25,6 +25,12 @@ fn replicated_writes_are_applied_once_and_in_order() {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         return runtime.block_on(cycle_listener());
     }
+    let probe = Command::new("unshare")
+        .args(["--net", "nft", "list", "ruleset"])
+        .output();
+    if !probe.is_ok_and(|output| output.status.success()) {
+        return println!("skipped: needs root and nft");
+    }
     // In a new network namespace, no firewall keeps connection tracking on.
     let status = Command::new("unshare")
         .args([
