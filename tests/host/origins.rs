@@ -309,10 +309,12 @@ async fn each_download_failure_has_a_specific_message() {
     let closed_url = format!("http://{}/a", closed.local_addr().unwrap());
     drop(closed);
     let file = |name: &str, mode| origin.serve(name, Vec::new(), mode);
+    // The label is too long for DNS, so the lookup fails in the same way without a name server.
+    let unknown_host = format!("nowhere.{}.invalid", "x".repeat(64));
     for (url, expected_text, retryable) in [
         (
-            "http://nowhere.invalid/a?sig=horse".to_owned(),
-            "failed to resolve nowhere.invalid",
+            format!("http://{unknown_host}/a?sig=horse"),
+            "failed to resolve nowhere.",
             false,
         ),
         (closed_url, "refused the connection", true),
