@@ -5,8 +5,10 @@ use std::time::Duration;
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT};
+use aegis_updates_testbed::support::wait::wait_for;
 use rustix::process::Signal;
-use serde_json::json;
+use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::client::{self, Writer};
 use super::network::Fault;
@@ -42,7 +44,27 @@ async fn make_n2_leader(etcd: &EtcdCluster) -> u64 {
     .unwrap();
     let (leader, term) = client::leader(&etcd.addresses).await;
     assert_eq!(leader, 1);
+    wait_for_new_samples(etcd).await;
     term
+}
+
+/// Waits until each host's health sample was taken after this call. An older one can show the
+/// previous leader beside the new one, which blocks a roll.
+async fn wait_for_new_samples(etcd: &EtcdCluster) {
+    /// Allows for the time between a probe and the arrival of its sample.
+    const DELIVERY: Duration = Duration::from_secs(1);
+    let called_at = Instant::now();
+    wait_for(WAIT_TIMEOUT, "every host has a new sample", async || {
+        let elapsed = called_at.elapsed();
+        let response = etcd.cluster.api.get("/nodes", WAIT_TIMEOUT).await.ok()?;
+        let is_new = |node: &Value| {
+            let age = node["age_ms"].as_u64().map(Duration::from_millis);
+            age.is_some_and(|age| age + DELIVERY < elapsed)
+        };
+        let nodes = response["nodes"].as_array()?;
+        nodes.iter().all(is_new).then_some(())
+    })
+    .await;
 }
 
 async fn versions(etcd: &EtcdCluster) -> Vec<String> {
