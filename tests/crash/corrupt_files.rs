@@ -279,9 +279,12 @@ impl Rig {
                 .iter()
                 .flat_map(|(_, patterns)| self.matching(patterns)),
         );
-        // Hidden files are writes in progress.
-        let is_hidden = |path: &Path| path.file_name().unwrap().to_string_lossy().starts_with('.');
-        unknown.retain(|path| !known.contains(path) && !is_hidden(path) && path.exists());
+        // Hidden files and `*.new` are writes in progress.
+        let is_temporary = |path: &Path| {
+            let name = path.file_name().unwrap().to_string_lossy();
+            name.starts_with('.') || name.ends_with(".new")
+        };
+        unknown.retain(|path| !known.contains(path) && !is_temporary(path) && path.exists());
         ensure(unknown.is_empty(), format!("the table lacks {unknown:?}"))?;
         Ok("complete".to_owned())
     }
