@@ -194,6 +194,7 @@ async fn late_report_does_not_hide_a_restored_member() {
     late_report.0.store(true, Ordering::SeqCst);
     let second = restore_and_start(&mut cluster, 2, &backup).await;
     wait_for_participation(&second, Participation::Outdated).await;
+    // An ignored report has no visible effect, so there is no event to wait for.
     sleep(LateReport::DELAY * 2).await;
     eventually("member 1 knows that member 2 was restored", || {
         first.member.history().restored.contains(&2)
