@@ -14,6 +14,7 @@
 //! daemon releases the listener (allows the replay) after it has checked the data. If the daemon
 //! stops renewing its lease, the listener starts the replay without it.
 
+mod conntrack;
 mod control;
 mod queue;
 mod redirect;
@@ -41,6 +42,7 @@ use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::TaskTracker;
 
+use self::conntrack::Redirected;
 pub use self::control::{Control, fence_marker};
 use self::queue::Queue;
 use self::redirect::Redirect;
@@ -89,15 +91,22 @@ pub async fn run(settings: Settings, directory: &Path) -> Result<(), String> {
     let Some(_lock) = control.lock().await? else {
         return Ok(());
     };
-    let result = listen(settings, &control).await;
+    let redirected = Arc::new(Redirected::default());
+    let result = listen(settings, &control, redirected.clone()).await;
     if let Err(error) = &result {
         control.record_error(error);
     }
+    // A failure loses no stored write, and the entries expire.
+    let _ = block_in_place(|| redirected.delete_entries());
     result
 }
 
 /// Installs the redirect, serves the peers until the replay is complete, and removes the redirect.
-async fn listen(settings: Settings, control: &Control) -> Result<(), String> {
+async fn listen(
+    settings: Settings,
+    control: &Control,
+    redirected: Arc<Redirected>,
+) -> Result<(), String> {
     control.lower_fence()?;
     control.set_open(false)?;
     control.set_marker(settings.refuses_clients)?;
@@ -121,6 +130,7 @@ async fn listen(settings: Settings, control: &Control) -> Result<(), String> {
         settings.peers,
         shared.clone(),
         connections.clone(),
+        redirected,
     ));
     control.set_active(true)?;
     tokio::select! {
@@ -211,6 +221,7 @@ async fn accept(
     peers: BTreeSet<IpAddr>,
     shared: Arc<Shared>,
     connections: TaskTracker,
+    redirected: Arc<Redirected>,
 ) {
     loop {
         let Ok((stream, from)) = listener.accept().await else {
@@ -219,6 +230,9 @@ async fn accept(
         };
         if !peers.contains(&from.ip().to_canonical()) {
             continue;
+        }
+        if let Ok(local) = stream.local_addr() {
+            redirected.insert(local, from);
         }
         let shared = shared.clone();
         let service = service_fn(move |request| {

@@ -1,4 +1,4 @@
-//! Starts and ends the listener repeatedly while peers replicate, with the kernel's real rules.
+//! Starts and ends the listener under traffic, with the kernel's real rules.
 
 use std::process::Command;
 use std::sync::Mutex;
@@ -6,6 +6,9 @@ use std::sync::Mutex;
 use axum::Router;
 use axum::extract::State;
 use axum::routing::{get, post};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::sync::Barrier;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
@@ -21,9 +24,29 @@ type Applied = Arc<Mutex<Vec<(u64, u64)>>>;
 
 #[test]
 fn replicated_writes_are_applied_once_and_in_order() {
+    isolate(cycle_listener());
+}
+
+#[test]
+fn ended_redirect_does_not_break_a_later_connection() {
+    isolate(async {
+        // The address that the database listens on, and the one that its peer connects to.
+        for (bind, address) in [
+            ("127.0.0.1", "127.0.0.1"),
+            ("0.0.0.0", "127.0.0.1"),
+            ("::", "127.0.0.1"),
+            ("::", "::1"),
+        ] {
+            println!("{address} on {bind}");
+            reuse_redirected_port(bind.parse().unwrap(), address.parse().unwrap()).await;
+        }
+    });
+}
+
+/// Runs the current test again in a network namespace of its own, where it executes `body`.
+fn isolate(body: impl Future<Output = ()>) {
     if std::env::var_os(ISOLATED_VAR).is_some() {
-        let runtime = tokio::runtime::Runtime::new().unwrap();
-        return runtime.block_on(cycle_listener());
+        return tokio::runtime::Runtime::new().unwrap().block_on(body);
     }
     let probe = Command::new("unshare")
         .args(["--net", "nft", "list", "ruleset"])
@@ -47,15 +70,96 @@ fn replicated_writes_are_applied_once_and_in_order() {
     assert!(status.unwrap().success());
 }
 
+/// Runs one listener from start to end, and `work` while its rules are in place.
+async fn behind_fence(settings: &Settings, directory: &Path, work: impl Future<Output = ()>) {
+    let control = Control::new(directory);
+    control.hold().unwrap();
+    let release = async {
+        while control.fence().is_none() {
+            sleep(POLL_INTERVAL).await;
+        }
+        work.await;
+        control.release()
+    };
+    tokio::try_join!(run(settings.clone(), directory), release).unwrap();
+}
+
+/// Starts a mock database that has a health route besides `routes`, and returns its port.
+async fn serve(bind: IpAddr, routes: Router) -> u16 {
+    let socket = TcpListener::bind((bind, 0)).await.unwrap();
+    let port = socket.local_addr().unwrap().port();
+    let routes = routes.route("/health", get(async || {}));
+    tokio::spawn(axum::serve(socket, routes).into_future());
+    port
+}
+
+/// Two nodes share a machine. A connection to the first reuses the source port of one that was
+/// redirected, and is waiting for its response when the second node's listener starts.
+async fn reuse_redirected_port(bind: IpAddr, address: IpAddr) {
+    let gate = Arc::new(Barrier::new(2));
+    let slow = get(async |State(gate): State<Arc<Barrier>>| {
+        gate.wait().await;
+        gate.wait().await;
+    });
+    let routes = Router::new().route("/slow", slow).with_state(gate.clone());
+    let settings = |port| Settings {
+        database: (address, port).into(),
+        bind,
+        peers: [address].into(),
+        refuses_clients: true,
+    };
+    let first = settings(serve(bind, routes).await);
+    let second = settings(serve(bind, Router::new()).await);
+    let directory = tempfile::tempdir().unwrap();
+    // Below the range of ports that the kernel assigns.
+    let (reused, unrelated) = ((address, 2000).into(), (address, 2001).into());
+
+    behind_fence(&first, directory.path(), async {
+        expect_ok(request(reused, first.database, "/health").await).await;
+        expect_ok(request(unrelated, second.database, "/health").await).await;
+    })
+    .await;
+    // The entries of other connections are not the listener's to delete.
+    if let Ok(entries) = std::fs::read_to_string("/proc/self/net/nf_conntrack") {
+        let ports = format!("sport=2001 dport={} ", second.database.port());
+        assert!(entries.contains(&ports), "{entries}");
+    }
+
+    let waiting = request(reused, first.database, "/slow").await;
+    gate.wait().await;
+    behind_fence(&second, directory.path(), async {
+        gate.wait().await;
+        expect_ok(waiting).await;
+    })
+    .await;
+}
+
+async fn request(from: SocketAddr, to: SocketAddr, path: &str) -> TcpStream {
+    let socket = match from {
+        SocketAddr::V4(_) => TcpSocket::new_v4().unwrap(),
+        SocketAddr::V6(_) => TcpSocket::new_v6().unwrap(),
+    };
+    socket.bind(from).unwrap();
+    let mut stream = socket.connect(to).await.unwrap();
+    let text = format!("GET {path} HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n");
+    stream.write_all(text.as_bytes()).await.unwrap();
+    stream
+}
+
+/// Reads until the server closes the connection, which leaves the client's port free for reuse.
+async fn expect_ok(mut stream: TcpStream) {
+    let mut response = String::new();
+    let read = timeout(RESPONSE_TIMEOUT, stream.read_to_string(&mut response)).await;
+    read.expect("the response is lost").unwrap();
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+}
+
 async fn cycle_listener() {
     let applied = Applied::default();
-    let socket = TcpListener::bind("127.0.0.2:0").await.unwrap();
-    let database = socket.local_addr().unwrap();
-    let routes = Router::new()
-        .route("/health", get(async || {}))
-        .route(QUERY_PATH, post(execute))
-        .with_state(applied.clone());
-    tokio::spawn(axum::serve(socket, routes).into_future());
+    let routes = Router::new().route(QUERY_PATH, post(execute));
+    let address = IpAddr::from([127, 0, 0, 2]);
+    let port = serve(address, routes.with_state(applied.clone())).await;
+    let database = SocketAddr::new(address, port);
     let stop = CancellationToken::new();
     let peers: Vec<_> = (0..PEERS)
         .map(|peer| tokio::spawn(replicate(database, peer, stop.clone())))
@@ -70,15 +174,8 @@ async fn cycle_listener() {
         refuses_clients: true,
     };
     for _ in 0..CYCLES {
-        control.hold().unwrap();
-        let release = async {
-            while control.fence().is_none() {
-                sleep(POLL_INTERVAL).await;
-            }
-            sleep(Duration::from_millis(50)).await;
-            control.release()
-        };
-        tokio::try_join!(run(settings.clone(), directory.path()), release).unwrap();
+        let pause = async { sleep(Duration::from_millis(50)).await };
+        behind_fence(&settings, directory.path(), pause).await;
     }
     stop.cancel();
 
@@ -128,7 +225,7 @@ async fn send(database: SocketAddr, statement: String) -> bool {
     let request = Request::post(QUERY_PATH).header(REPLICATED_HEADER, "true");
     let request = request.body(Body::from(statement)).unwrap();
     let exchange = async {
-        let stream = tokio::net::TcpStream::connect(database).await.ok()?;
+        let stream = TcpStream::connect(database).await.ok()?;
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
         let (mut sender, connection) = handshake.await.ok()?;
         tokio::spawn(connection);
