@@ -20,6 +20,8 @@ use crate::support::{
 };
 
 const STORE_DIR_ENV: &str = "RAFT_CRASH_DIR";
+/// If this is set, the child has only one writer.
+const ONE_WRITER_ENV: &str = "RAFT_CRASH_ONE_WRITER";
 const WRITERS: u64 = 8;
 const ROUNDS: usize = 6;
 
@@ -39,7 +41,8 @@ async fn child() {
     let (member, app) = start(Path::new(&dir), fatal).await;
     // Number the keys from here, so that they differ from those of earlier rounds.
     let first_number = app.rows().len();
-    let writers: Vec<_> = (0..WRITERS)
+    let count = std::env::var_os(ONE_WRITER_ENV).map_or(WRITERS, |_| 1);
+    let writers: Vec<_> = (0..count)
         .map(|writer| tokio::spawn(write(member.clone(), writer, first_number)))
         .collect();
     for writer in writers {
@@ -176,6 +179,28 @@ async fn sigkill_loses_no_acknowledged_write() {
         assert!(new_keys.len() >= kill_after);
         acknowledged.extend(new_keys);
         assert_keys_present(dir.path(), &acknowledged).await;
+    }
+}
+
+/// The entry that is being applied is committed, although its writer never learns that.
+#[cfg(feature = "testing")]
+#[tokio::test(flavor = "multi_thread")]
+async fn crash_while_applying_loses_no_committed_entry() {
+    for label in ["state.before", "state.written"] {
+        let (store, control) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+        let trigger = control.path().join("trigger");
+        std::fs::write(&trigger, format!("{label} 20")).unwrap();
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command
+            .env(aegis_updates_fail_point::FAIL_POINT_ENV, &trigger)
+            .env(ONE_WRITER_ENV, "1");
+        let mut child = spawn(command, store.path());
+        let (mut committed, _) = read_acknowledged(&mut child, 100);
+        child.wait().unwrap();
+        assert!(trigger.with_extension("reached").exists(), "{label}");
+        let last = committed.last().unwrap().strip_prefix("w0-").unwrap();
+        committed.push(format!("w0-{}", last.parse::<u64>().unwrap() + 1));
+        assert_keys_present(store.path(), &committed).await;
     }
 }
 

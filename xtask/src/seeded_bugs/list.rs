@@ -129,9 +129,9 @@ const DAMAGE: &[Detector] = &[single_run(
 )];
 /// A crash just before the state machine's store is written.
 const FAIL_POINTS: &[Detector] = &[single_run(
-    "crash",
-    "fail_points::rolls::roll_recovers_from_each_fail_point",
-    &[("LABELS", "state.before")],
+    "group",
+    "crash::crash_while_applying_loses_no_committed_entry",
+    &[],
 )];
 /// The first test needs root and loop devices, because the page cache outlives a process. The second
 /// needs neither, but compiles every dependency again.
