@@ -95,20 +95,30 @@ impl Disks {
                 output.unwrap().status.success()
             })
             .await;
+            // A mount namespace that any process has created since has its own copy of the mount,
+            // and `mount` would attach that dead file system again. Removing the mount point
+            // detaches the copies.
+            fs::remove_dir(directory).unwrap();
+            fs::create_dir(directory).unwrap();
+            wait_until(UNMOUNT_TIMEOUT, "the loop device is free", async || {
+                let mut losetup = Command::new("losetup");
+                let losetup = losetup.arg("--associated").arg(self.image(directory));
+                losetup.output().unwrap().stdout.is_empty()
+            })
+            .await;
             self.mount(directory);
         }
     }
 
     fn mount(&self, directory: &Path) {
-        let disk = self
-            .mounted
-            .iter()
-            .find(|(_, mount_point)| mount_point == directory);
-        let (image, _) = disk.unwrap();
-        run(
-            "mount",
-            &["-o", "loop", path_str(image), path_str(directory)],
-        );
+        let image = path_str(self.image(directory));
+        run("mount", &["-o", "loop", image, path_str(directory)]);
+    }
+
+    fn image(&self, directory: &Path) -> &Path {
+        let mut disks = self.mounted.iter();
+        let disk = disks.find(|(_, mount_point)| mount_point == directory);
+        &disk.unwrap().0
     }
 }
 
