@@ -1,10 +1,10 @@
 //! Deletes the kernel's connection tracking entries of the connections that were redirected.
 //!
-//! An entry outlives its connection by two minutes. While tracking is on, a new connection with the
-//! same addresses and ports replaces it. But tracking may stop when the listener's table is removed.
-//! If it then resumes in the middle of such a connection, for example for another node on this
-//! machine, the kernel sees a clash with the old entry. It changes the source port of the response,
-//! which therefore never reaches the client.
+//! An entry usually outlives its connection by two minutes. While tracking is on, a new connection
+//! with the same addresses and ports replaces it. But tracking may stop when the listener's table is
+//! removed. If it then resumes in the middle of such a connection, for example for another node on
+//! this machine, the kernel sees a clash with the old entry. It changes the source port of the
+//! response, which therefore never reaches the client.
 
 use std::collections::BTreeSet;
 use std::io;

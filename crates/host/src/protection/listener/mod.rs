@@ -36,7 +36,8 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use serde::{Deserialize, Serialize};
-use tokio::net::TcpListener;
+use tokio::io::{copy, sink};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep, timeout};
@@ -64,6 +65,8 @@ const STORE_BYTES_MAX: u64 = 256 << 20;
 /// How long to keep accepting connections that were redirected just before the rule was removed.
 const LINGER: Duration = Duration::from_millis(200);
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Aegis stops waiting for a response after this long.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
@@ -234,16 +237,22 @@ async fn accept(
         if let Ok(local) = stream.local_addr() {
             redirected.insert(local, from);
         }
-        let shared = shared.clone();
-        let service = service_fn(move |request| {
-            let shared = shared.clone();
-            async move { Ok::<_, std::convert::Infallible>(respond(&shared, request).await) }
-        });
-        // Without keep-alive, no connection remains when the rule is removed.
-        let connection = http1::Builder::new()
-            .keep_alive(false)
-            .serve_connection(TokioIo::new(stream), service);
-        connections.spawn(timeout(CONNECTION_TIMEOUT, connection));
+        connections.spawn(timeout(CONNECTION_TIMEOUT, serve(stream, shared.clone())));
+    }
+}
+
+/// Serves one request. Without keep-alive, no connection remains when the rule is removed.
+async fn serve(mut stream: TcpStream, shared: Arc<Shared>) {
+    let service = service_fn(|request| async {
+        Ok::<_, std::convert::Infallible>(respond(&shared, request).await)
+    });
+    let connection = http1::Builder::new()
+        .keep_alive(false)
+        .serve_connection(TokioIo::new(&mut stream), service);
+    // Only the peer's close shows that the response has arrived. Until then, a retransmission needs
+    // the table.
+    if connection.await.is_ok() {
+        let _ = timeout(CLOSE_TIMEOUT, copy(&mut stream, &mut sink())).await;
     }
 }
 

@@ -7,7 +7,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::routing::{get, post};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpSocket;
 use tokio::sync::Barrier;
 use tokio_util::sync::CancellationToken;
 
@@ -40,6 +40,35 @@ fn ended_redirect_does_not_break_a_later_connection() {
             println!("{address} on {bind}");
             reuse_redirected_port(bind.parse().unwrap(), address.parse().unwrap()).await;
         }
+    });
+}
+
+#[test]
+fn last_response_survives_packet_loss() {
+    isolate(async {
+        let address = IpAddr::from(Ipv4Addr::LOCALHOST);
+        let settings = Settings {
+            database: (address, start_database(address, Router::new()).await).into(),
+            bind: address,
+            peers: [address].into(),
+            refuses_clients: true,
+        };
+        let nft = |rules| assert!(Command::new("nft").arg(rules).status().unwrap().success());
+        let directory = tempfile::tempdir().unwrap();
+        let mut peer = None;
+        behind_fence(&settings, directory.path(), async {
+            nft("add table ip loss; \
+                 add chain ip loss input { type filter hook input priority 0; }; \
+                 add rule ip loss input tcp dport 2000 tcp flags & syn == 0 drop");
+            let stream = request((address, 2000).into(), settings.database, "/health").await;
+            peer = Some(tokio::spawn(async move {
+                sleep(5 * LINGER).await;
+                nft("delete table ip loss");
+                expect_ok(stream).await;
+            }));
+        })
+        .await;
+        peer.unwrap().await.unwrap();
     });
 }
 
@@ -85,7 +114,7 @@ async fn behind_fence(settings: &Settings, directory: &Path, work: impl Future<O
 }
 
 /// Starts a mock database that has a health route besides `routes`, and returns its port.
-async fn serve(bind: IpAddr, routes: Router) -> u16 {
+async fn start_database(bind: IpAddr, routes: Router) -> u16 {
     let socket = TcpListener::bind((bind, 0)).await.unwrap();
     let port = socket.local_addr().unwrap().port();
     let routes = routes.route("/health", get(async || {}));
@@ -108,8 +137,8 @@ async fn reuse_redirected_port(bind: IpAddr, address: IpAddr) {
         peers: [address].into(),
         refuses_clients: true,
     };
-    let first = settings(serve(bind, routes).await);
-    let second = settings(serve(bind, Router::new()).await);
+    let first = settings(start_database(bind, routes).await);
+    let second = settings(start_database(bind, Router::new()).await);
     let directory = tempfile::tempdir().unwrap();
     // Below the range of ports that the kernel assigns.
     let (reused, unrelated) = ((address, 2000).into(), (address, 2001).into());
@@ -158,7 +187,7 @@ async fn cycle_listener() {
     let applied = Applied::default();
     let routes = Router::new().route(QUERY_PATH, post(execute));
     let address = IpAddr::from([127, 0, 0, 2]);
-    let port = serve(address, routes.with_state(applied.clone())).await;
+    let port = start_database(address, routes.with_state(applied.clone())).await;
     let database = SocketAddr::new(address, port);
     let stop = CancellationToken::new();
     let peers: Vec<_> = (0..PEERS)
