@@ -174,6 +174,11 @@ impl Member {
         self.disk().and_then(|disk| disk.idle_since())
     }
 
+    /// Returns when this member last appended an entry of any kind.
+    pub fn last_append(&self) -> Option<AppendTime> {
+        self.disk().and_then(|disk| disk.last_append())
+    }
+
     /// Returns the times at which this member knows that a quorum existed: the append from
     /// `idle_since`, followed by up to two later elections. A new leader uses them to measure an
     /// outage.

@@ -182,9 +182,10 @@ fn vote(body: &[u8]) -> io::Result<Vec<u8>> {
 fn append(body: &[u8]) -> io::Result<Vec<u8>> {
     let request: AppendRequest = decode("message", body)?;
     let history = request.history.clone();
-    let sent = request.sent.clone();
-    let request: AppendEntriesRequest<Types> = request.try_into()?;
-    encode(&AppendRequest::new(request, sent, history))
+    let (sent, age_ms) = (request.sent.clone(), request.age_ms);
+    let mut request = AppendRequest::new(request.try_into()?, sent, history);
+    request.age_ms = age_ms;
+    encode(&request)
 }
 
 fn transfer(body: &[u8]) -> io::Result<Vec<u8>> {

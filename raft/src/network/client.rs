@@ -141,7 +141,16 @@ impl RaftNetworkV2<Types> for PeerLink {
         if std::mem::take(&mut self.is_compared) {
             history = history.newest();
         }
-        let request = wire::AppendRequest::new(request, self.network.clock.now().into(), history);
+        let now = self.network.clock.now();
+        let mut request = wire::AppendRequest::new(request, now.clone().into(), history);
+        if request.has_entries()
+            && let Some(disk) = self.network.disk.upgrade()
+            && let Some(last) = disk
+                .last_append()
+                .filter(|last| last.boot_id == now.boot_id)
+        {
+            request.age_ms = now.boottime_ms.saturating_sub(last.boottime_ms);
+        }
         let response = self
             .call(
                 kind,

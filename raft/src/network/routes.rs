@@ -27,7 +27,7 @@ use tokio::time::timeout;
 use super::Body;
 use super::client::Network;
 use super::exclusion::Exclusion;
-use super::lateness::{DelayEstimator, SendTime};
+use super::lateness::DelayEstimator;
 use super::leader_contact::LeaderContact;
 use super::wire::{self, ChunkResponse, InstallResponse, ReadIndexResponse};
 use crate::encoding::{decode, encode};
@@ -246,7 +246,7 @@ impl Routes {
             .compare_leader_log(request.vote, request.log_ids())
             .map_err(unavailable)?;
         self.check_history(sender, &request.history)?;
-        self.record_delay(sender, &request.sent);
+        self.record_delay(sender, &request);
         let leader = request.vote;
         let response = self
             .raft
@@ -260,14 +260,18 @@ impl Routes {
     }
 
     /// Passes this request's delay to the store, so that the append time of its entries reflects
-    /// when they were sent.
-    fn record_delay(&self, sender: u64, sent: &SendTime) {
+    /// when the leader appended them.
+    fn record_delay(&self, sender: u64, request: &wire::AppendRequest) {
         let mut estimator = self
             .delay_estimator
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let delay_ms = estimator.estimate(sender, sent, &self.disk.clock().now());
-        self.disk.set_request_delay(delay_ms);
+        let transit_ms = estimator.estimate(sender, &request.sent, &self.disk.clock().now());
+        // A heartbeat must not replace the delay of entries that are waiting to be appended.
+        if request.has_entries() {
+            let delay_ms = transit_ms.saturating_add(request.age_ms);
+            self.disk.set_request_delay(delay_ms);
+        }
     }
 
     async fn vote(&self, sender: u64, body: &[u8]) -> HandlerResult {

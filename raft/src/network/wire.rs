@@ -75,9 +75,17 @@ pub(super) struct AppendRequest {
     leader_commit: Option<LogIdRecord>,
     /// The leader's clock when it sent the request, from which the follower estimates the delay.
     pub(super) sent: SendTime,
+    /// How long before `sent` the leader last appended an entry. It is 0 in a request without
+    /// entries, and earlier releases omit it.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(super) age_ms: u64,
     /// What the sender has applied. Earlier releases omit it.
     #[serde(default)]
     pub(super) history: History,
+}
+
+const fn is_zero(value: &u64) -> bool {
+    *value == 0
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -283,8 +291,13 @@ impl AppendRequest {
             entries: entries.into_iter().map(EntryRecord::from).collect(),
             leader_commit: to_record(leader_commit),
             sent,
+            age_ms: 0,
             history,
         }
+    }
+
+    pub(super) const fn has_entries(&self) -> bool {
+        !self.entries.is_empty()
     }
 
     /// Returns the IDs that this request shows to be in the leader's log.
@@ -304,6 +317,7 @@ impl TryFrom<AppendRequest> for AppendEntriesRequest<Types> {
             entries,
             leader_commit,
             sent: _,
+            age_ms: _,
             history: _,
         } = request;
         Ok(Self {

@@ -52,8 +52,8 @@ pub(crate) struct Disk {
     /// The index of the last applied entry whose batch has been written.
     applied: watch::Sender<Option<u64>>,
     append_times: Mutex<AppendTimes>,
-    /// The estimated time that the leader's latest request spent in transit. See
-    /// `network::lateness`.
+    /// The estimated age of the entries in the leader's latest request, including their time in
+    /// transit. See `network::lateness`.
     request_delay_ms: AtomicU64,
 }
 
@@ -145,7 +145,7 @@ impl Disk {
     }
 
     /// Returns the append time to record for new entries. On the leader it is the current time. On
-    /// a follower it is the estimated time at which the leader sent them.
+    /// a follower it is the estimated time at which the leader appended them.
     pub(super) fn append_time(&self) -> ClockReading {
         let now = self.clock.now();
         let vote = *self.vote.lock().unwrap_or_else(PoisonError::into_inner);
@@ -155,6 +155,15 @@ impl Disk {
             delay_ms if !is_leader => now.earlier_by(delay_ms),
             _ => now,
         }
+    }
+
+    /// Returns when the last entry of any kind was appended.
+    pub(crate) fn last_append(&self) -> Option<AppendTime> {
+        let times = self.append_times.lock();
+        times
+            .unwrap_or_else(PoisonError::into_inner)
+            .last_entry
+            .clone()
     }
 
     pub(super) fn set_append_times(&self, times: AppendTimes) {

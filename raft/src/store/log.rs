@@ -233,7 +233,7 @@ impl LogStore {
 pub(super) struct AppendTimes {
     /// The last entry of any kind.
     #[serde(rename = "any")]
-    last_entry: Option<AppendTime>,
+    pub(super) last_entry: Option<AppendTime>,
     /// The last entry that is neither a leader's blank entry nor a term's opening entry.
     #[serde(rename = "later")]
     last_regular: Option<AppendTime>,

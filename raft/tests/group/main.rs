@@ -3,6 +3,7 @@
 
 mod support;
 
+mod append_times;
 mod ca_rotation;
 mod cluster;
 mod crash;
