@@ -4,7 +4,7 @@
 //! The module also provides the adjustable clock and the health sample that `TestCluster`, the
 //! in-process cluster, uses.
 
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use aegis_updates_core::base::ids::{Generation, NodeName};
 use aegis_updates_core::base::limits::CLOCK_SKEW_MAX;
@@ -15,10 +15,11 @@ use super::support::{TestCluster, create_token, eventually};
 
 const TEN_YEARS_MS: i64 = 10 * 365 * 86_400_000;
 
-/// The system clock with an adjustable wall-time offset.
+/// The system clock with adjustable offsets for the wall time and the boot time.
 pub struct OffsetClock {
     real: SystemClock,
     pub ahead_ms: AtomicI64,
+    pub boot_ahead_ms: AtomicU64,
 }
 
 impl OffsetClock {
@@ -26,6 +27,7 @@ impl OffsetClock {
         Self {
             real: SystemClock::new().unwrap(),
             ahead_ms: AtomicI64::new(0),
+            boot_ahead_ms: AtomicU64::new(0),
         }
     }
 }
@@ -33,8 +35,11 @@ impl OffsetClock {
 impl HostClock for OffsetClock {
     fn now(&self) -> ClockReading {
         let real = self.real.now();
-        let wall_ms = real.wall_ms + self.ahead_ms.load(Ordering::Relaxed);
-        ClockReading { wall_ms, ..real }
+        ClockReading {
+            wall_ms: real.wall_ms + self.ahead_ms.load(Ordering::Relaxed),
+            boottime_ms: real.boottime_ms + self.boot_ahead_ms.load(Ordering::Relaxed),
+            ..real
+        }
     }
 }
 

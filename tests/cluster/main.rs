@@ -18,6 +18,8 @@ mod measure;
 #[cfg(not(feature = "replay"))]
 mod membership;
 #[cfg(not(feature = "replay"))]
+mod outages;
+#[cfg(not(feature = "replay"))]
 mod partition;
 #[cfg(not(feature = "replay"))]
 mod support;

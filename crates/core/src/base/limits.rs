@@ -17,6 +17,9 @@ pub const RUN_STEP_MAX: Millis = Millis(2_000);
 /// How often the leader commits a tick while a deadline is pending. This is precise enough for
 /// steps that take seconds, and costs one small entry.
 pub const TICK_INTERVAL: Millis = Millis(1_000);
+/// How often the leader commits a tick while no deadline is pending. Wall time must still advance,
+/// so that holds and tokens expire and maintenance windows open.
+pub const IDLE_TICK_INTERVAL: Millis = Millis(60_000);
 /// The leader grants only if a majority acknowledged it within this time.
 pub const QUORUM_ACK_AGE_MAX: Millis = Millis(1_000);
 /// A health sample older than this counts as unknown.

@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::commands::Command;
+use super::state::State;
 use crate::access::principal::Principal;
 use crate::base::digest::Digest;
 use crate::base::limits::RUN_STEP_MAX;
@@ -13,6 +14,7 @@ use crate::base::limits::RUN_STEP_MAX;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Submission {
     /// The leader's monotonic time since it applied or stamped the previous entry, whichever was later.
+    /// After an outage it is the time since the previous append (see `report_outage`).
     pub elapsed_ms: u64,
     /// A cap on how much of `elapsed_ms` counts as run time. Set if earlier unapplied entries have
     /// used part of `RUN_STEP_MAX`.
@@ -26,6 +28,28 @@ pub struct Submission {
     /// The idempotency key, which makes the write safe to retry.
     pub request: Option<RequestKey>,
     pub command: Command,
+}
+
+impl Submission {
+    /// Makes this entry report an outage if ticks were due, and the leader has appended nothing for
+    /// longer than the grace period. Run time is not affected.
+    ///
+    /// `elapsed_ms` alone can hide the outage, because a rejected proposal or an entry that is
+    /// applied late restarts it. If the leader then lost its term before its next tick, its successor
+    /// would see a recent entry and no gap.
+    pub fn report_outage(&mut self, state: &State, since_append_ms: u64) {
+        let Some(cluster) = &state.head.cluster else {
+            return;
+        };
+        let grace_ms = cluster.settings.quorum_loss_grace_ms;
+        if since_append_ms > grace_ms.max(self.elapsed_ms)
+            && state.head.term.opened
+            && state.has_pending_deadline()
+        {
+            self.run_ms.get_or_insert(self.elapsed_ms);
+            self.elapsed_ms = since_append_ms;
+        }
+    }
 }
 
 /// An idempotency key, with a digest that detects its reuse for a different request.
@@ -62,6 +86,37 @@ pub fn run_ms(elapsed_ms: u64, since_applied_ms: u64) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::limits::QUORUM_LOSS_GRACE;
+    use crate::plans::strategy::Strategy;
+    use crate::state_machine::commands::Tick;
+    use crate::state_machine::test_log::TestCluster;
+
+    #[test]
+    fn outage_is_reported_only_while_ticks_are_due_and_adds_no_run_time() {
+        let stamp = |state: &State, since_append_ms| {
+            let mut submission = Submission {
+                elapsed_ms: 5,
+                run_ms: None,
+                wall_ms: 0,
+                actor: Principal::Member {
+                    member: crate::base::ids::MemberId(1),
+                },
+                reason: None,
+                request: None,
+                command: Command::Tick(Tick::after(0)),
+            };
+            submission.report_outage(state, since_append_ms);
+            (submission.elapsed_ms, submission.run_ms)
+        };
+        let grace_ms = QUORUM_LOSS_GRACE.0;
+        let mut rolling = TestCluster::rolling(3, Strategy::default()).state;
+        assert_eq!(stamp(&rolling, grace_ms), (5, None));
+        assert_eq!(stamp(&rolling, grace_ms + 1), (grace_ms + 1, Some(5)));
+        assert_eq!(stamp(&TestCluster::with_nodes(3).state, 50_000), (5, None));
+        // `OpenTerm` reports the time before the term.
+        rolling.head.term.opened = false;
+        assert_eq!(stamp(&rolling, 50_000), (5, None));
+    }
 
     /// Entries that waited 17 s for a majority must not make a host miss its deadline when they are
     /// applied.

@@ -336,7 +336,7 @@ impl Replica {
             request,
             command,
         } = write;
-        Submission {
+        let mut submission = Submission {
             elapsed_ms,
             run_ms: run_ms(elapsed_ms, millis(since_applied)),
             wall_ms: self.wall_ms(),
@@ -344,7 +344,13 @@ impl Replica {
             reason,
             request,
             command,
+        };
+        // The state is read first, so that the append is at least as recent as its last entry.
+        let state = self.state();
+        if let Some(last_append) = self.member().last_append() {
+            submission.report_outage(&state, clock::idle_ms(&last_append, &self.0.clock.now()));
         }
+        submission
     }
 
     /// Returns the wall time for new entries: the time that the clocks of a majority of voters have

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::base::limits::TICK_INTERVAL;
+use aegis_updates_core::base::limits::{IDLE_TICK_INTERVAL, TICK_INTERVAL};
 use aegis_updates_core::state_machine::commands::{Command, OpenTerm, Tick};
 use aegis_updates_core::state_machine::state::Term;
 use aegis_updates_raft::view::Role;
@@ -24,9 +24,6 @@ pub(crate) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Effectively unlimited. A tick waits for its commit as long as this member is the leader, and the
 /// next tick reports how long that took.
 const TICK_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
-/// The tick interval of an idle cluster. Wall time must still advance, so that holds and tokens
-/// expire and maintenance windows open.
-const CLOCK_AGE_MAX: Duration = Duration::from_secs(60);
 /// The delay before retrying a tick that was certainly not appended.
 const TICK_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -53,20 +50,17 @@ pub async fn open(replica: &Replica) -> bool {
         }
         return false;
     }
-    // Report the longest that the cluster can have been without a quorum before this term.
-    let outage_ms = longest_outage_ms(&replica.member().quorum_evidence(), &replica.clock().now());
-    let request = replica.member_request(Command::OpenTerm(OpenTerm { idle_ms: outage_ms }));
+    let gap_ms = longest_outage_ms(&replica.member().quorum_evidence(), &replica.clock().now());
+    let command = OpenTerm::after(&state, gap_ms);
+    let idle_ms = command.idle_ms;
+    let request = replica.member_request(Command::OpenTerm(command));
     let deadline = Instant::now() + PROPOSAL_TIMEOUT;
     match replica
         .propose_in_term(consensus.term, request, deadline)
         .await
     {
         Ok(_) => {
-            tracing::info!(
-                term = consensus.term,
-                idle_ms = outage_ms,
-                "became the leader"
-            );
+            tracing::info!(term = consensus.term, idle_ms, "became the leader");
             true
         }
         // A rejection means that an earlier attempt was committed after all.
@@ -137,7 +131,8 @@ async fn commit_tick(replica: &Replica, previous: TickLatency, due_ms: u64) -> T
     let Some(term) = replica.opened_term() else {
         return TickLatency::default();
     };
-    let clock_is_stale = replica.published().last_applied().applied_at.elapsed() >= CLOCK_AGE_MAX;
+    let clock_age = replica.published().last_applied().applied_at.elapsed();
+    let clock_is_stale = clock_age >= IDLE_TICK_INTERVAL.as_duration();
     if !replica.state().has_pending_deadline() && !clock_is_stale {
         return TickLatency { term, ms: 0 };
     }

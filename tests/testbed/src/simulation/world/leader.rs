@@ -57,8 +57,8 @@ impl World {
                 let moments = member.appended.into_iter().chain(elections);
                 let moments: Vec<_> = moments.chain([member.moment(now)]).collect();
                 let gaps = moments.windows(2).map(|pair| idle_ms(pair[0], pair[1]));
-                let idle_ms = member.appended.and(gaps.max());
-                self.propose(id, Command::OpenTerm(OpenTerm { idle_ms }));
+                let open_term = OpenTerm::after(&member.state, member.appended.and(gaps.max()));
+                self.propose(id, Command::OpenTerm(open_term));
             }
             return;
         }

@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::limits::{IDLE_TICK_INTERVAL, TICK_INTERVAL};
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
@@ -16,8 +17,26 @@ use crate::state_machine::state::{Reply, State};
 pub struct OpenTerm {
     /// The longest interval in which the new leader had no evidence that a majority was up. It is
     /// measured from the last entry that gave such evidence, and an election also counts as
-    /// evidence. `None` if the new leader never appended such an entry.
+    /// evidence. The time between an idle cluster's ticks is excluded. `None` if the new leader
+    /// never appended such an entry.
     pub idle_ms: Option<u64>,
+}
+
+impl OpenTerm {
+    /// Builds the command for a term that follows a gap of `gap_ms` in the log.
+    ///
+    /// Without a pending deadline, as in a paused plan, a healthy cluster also leaves gaps. Only
+    /// the time since a tick was certainly due is then evidence of an outage.
+    pub fn after(state: &State, gap_ms: Option<u64>) -> Self {
+        let expected_ms = if state.has_pending_deadline() {
+            0
+        } else {
+            IDLE_TICK_INTERVAL.0 + TICK_INTERVAL.0
+        };
+        Self {
+            idle_ms: gap_ms.map(|gap_ms| gap_ms.saturating_sub(expected_ms)),
+        }
+    }
 }
 
 impl Apply for OpenTerm {
