@@ -134,16 +134,15 @@ async fn run_outage(mode: StopMode, outage: Outage) {
     );
 
     // Check the plan's result, the database starts and the clients' responses.
-    let status = roll.wait_for_end().await;
     let (expected, release) = match outage {
-        Outage::Longer => ("RolledBack", &roll.old),
-        Outage::Shorter => ("Completed", &roll.new),
+        Outage::Longer => ("RolledBack", roll.old.clone()),
+        Outage::Shorter => ("Completed", roll.new.clone()),
     };
-    assert_eq!(status, expected, "{:#?}", roll.facts().collect::<Vec<_>>());
+    roll.assert_ends_as(expected).await;
     let losses = roll.quorum_losses();
     let expected = usize::from(outage == Outage::Longer);
     assert_eq!(losses.len(), expected, "{losses:?}");
-    assert_all_run(&cluster, &observer, release).await;
+    assert_all_run(&cluster, &observer, &release).await;
     if outage == Outage::Longer {
         let path = format!("/plans/{}", roll.plan);
         let response = cluster.api.get(&path, WAIT_TIMEOUT).await.unwrap();

@@ -67,12 +67,7 @@ async fn drained_node_returns_to_rotation_without_quorum() {
 
     // The outage outlasted the grace period, so the updated node is rolled back. The drained node
     // was never changed.
-    assert_eq!(
-        roll.wait_for_end().await,
-        "RolledBack",
-        "{:#?}",
-        roll.facts().collect::<Vec<_>>()
-    );
+    roll.assert_ends_as("RolledBack").await;
     assert_all_run(&cluster, &observer, &roll.old).await;
     let starts = |name: &String| observer.observations().starts(name, roll.from_ms);
     // The updated node's database started twice: for its update and for its rollback.

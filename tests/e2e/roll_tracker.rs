@@ -151,6 +151,19 @@ impl Roll {
         }
     }
 
+    /// Waits until the plan ends or pauses, and asserts its status. A failure lists the newest facts
+    /// first, because CI truncates long output.
+    pub async fn assert_ends_as(&mut self, expected: &str) {
+        let status = self.wait_for_end().await;
+        let mut facts: Vec<_> = self.facts().map(|fact| format!("{fact:?}")).collect();
+        facts.reverse();
+        assert!(
+            status == expected,
+            "the plan is {status}, not {expected}. Facts, newest first:\n{}",
+            facts.join("\n")
+        );
+    }
+
     /// Returns the cause of each quorum loss that the journal records for this plan.
     pub fn quorum_losses(&self) -> Vec<String> {
         let cause = |fact: &Fact| match fact {
