@@ -147,13 +147,16 @@ impl Notifier<'_> {
         if state.head.version >= Cluster::SECOND && !stored.contains_key(name) {
             return self.save_cursor(name, from).await;
         }
-        let Ok(records) = self
+        let Ok(mut records) = self
             .service
             .journal(Order::Oldest, Some(from), PAGE_SIZE)
             .await
         else {
             return;
         };
+        // A record that is newer than `state` may be about a plan that `state` does not have. It
+        // waits for the next poll.
+        records.retain(|record| record.index <= state.head.applied);
         for record in &records {
             if let Some(message) = message(&state, record) {
                 if !self.deliver_with_retries(receiver, &message).await {
