@@ -107,9 +107,9 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
         }
     }
     let gap_check = if ticks_due && state.head.term.opened {
-        // Ticks were due, but the leader had applied nothing for `elapsed_ms` when it created this
-        // entry. It may have been frozen with the other members, and could lose its term before its
-        // next tick reports the outage.
+        // Ticks were due, but the leader had applied or appended nothing for `elapsed_ms` when it
+        // created this entry. It may have been frozen with the other members, and could lose its
+        // term before its next tick reports the outage.
         let gap_description = state.stored_text().leader_stalled();
         check_commit_gap(state, &mut context, *elapsed_ms, &gap_description)
     } else {
