@@ -9,6 +9,7 @@
 //! baseline, which is the smallest difference seen recently.
 
 use crate::store::ClockReading;
+use crate::types::VoteRecord;
 
 /// The baseline comes from the last one or two windows of this length. Windows are short because
 /// the clocks drift apart. They advance only when a request arrives, so the first request after a
@@ -22,6 +23,8 @@ pub(super) struct DelayEstimator(Option<Sender>);
 #[derive(Debug)]
 struct Sender {
     member: u64,
+    /// The sender's latest term.
+    term: u64,
     /// The boot IDs of the sender and of this host.
     boot_ids: [String; 2],
     /// The smallest arrival time minus send time, in the previous window and in the current one. It
@@ -34,8 +37,18 @@ struct Sender {
 
 impl DelayEstimator {
     /// Records a request and returns its delay in milliseconds relative to the baseline. Returns 0
-    /// for the first request from a sender, or after a reboot.
-    pub(super) fn estimate(&mut self, member: u64, sent: &SendTime, arrived: &ClockReading) -> u64 {
+    /// for the first request from a sender, or after a reboot. Returns `None` for a request from a
+    /// deposed leader, which says nothing about the current leader's entries.
+    pub(super) fn estimate(
+        &mut self,
+        leader: VoteRecord,
+        sent: &SendTime,
+        arrived: &ClockReading,
+    ) -> Option<u64> {
+        let (member, term) = (leader.node, leader.term);
+        if self.0.as_ref().is_some_and(|sender| term < sender.term) {
+            return None;
+        }
         let offset_ms = i128::from(arrived.boottime_ms) - i128::from(sent.boottime_ms);
         let boot_ids = [sent.boot_id.clone(), arrived.boot_id.clone()];
         let previous = self.0.take();
@@ -43,16 +56,18 @@ impl DelayEstimator {
             previous.filter(|previous| previous.member == member && previous.boot_ids == boot_ids);
         let mut sender = previous.unwrap_or(Sender {
             member,
+            term,
             boot_ids,
             previous_min_ms: offset_ms,
             current_min_ms: offset_ms,
             window_start_ms: arrived.boottime_ms,
         });
+        sender.term = term;
         let baseline = sender.previous_min_ms.min(sender.current_min_ms);
         let delay_ms = u64::try_from(offset_ms - baseline).unwrap_or(0);
         sender.record(offset_ms, arrived.boottime_ms);
         self.0 = Some(sender);
-        delay_ms
+        Some(delay_ms)
     }
 }
 
@@ -96,10 +111,19 @@ mod tests {
         }
     }
 
+    fn leader(node: u64, term: u64) -> VoteRecord {
+        VoteRecord {
+            term,
+            node,
+            committed: true,
+        }
+    }
+
     /// The sender's clock is 5 s ahead of this host's.
     fn estimate_delay(estimator: &mut DelayEstimator, sent_ms: u64, transit_ms: u64) -> u64 {
         let sent = SendTime::from(clock_reading("theirs", sent_ms + 5_000));
-        estimator.estimate(1, &sent, &clock_reading("ours", sent_ms + transit_ms))
+        let arrived = clock_reading("ours", sent_ms + transit_ms);
+        estimator.estimate(leader(1, 2), &sent, &arrived).unwrap()
     }
 
     #[test]
@@ -139,13 +163,23 @@ mod tests {
         assert_eq!(estimate_delay(&mut estimator, 1_000, 1), 0);
         let sent = SendTime::from(clock_reading("theirs", 1_000));
         assert_eq!(
-            estimator.estimate(2, &sent, &clock_reading("ours", 9_000)),
-            0
+            estimator.estimate(leader(2, 3), &sent, &clock_reading("ours", 9_000)),
+            Some(0)
         );
         let rebooted = SendTime::from(clock_reading("theirs again", 10));
         assert_eq!(
-            estimator.estimate(2, &rebooted, &clock_reading("ours", 9_100)),
-            0
+            estimator.estimate(leader(2, 3), &rebooted, &clock_reading("ours", 9_100)),
+            Some(0)
         );
+    }
+
+    #[test]
+    fn deposed_leader_has_no_delay_and_keeps_the_baseline() {
+        let mut estimator = DelayEstimator::default();
+        assert_eq!(estimate_delay(&mut estimator, 1_000, 1), 0);
+        let sent = SendTime::from(clock_reading("deposed", 500));
+        let arrived = clock_reading("ours", 9_000);
+        assert_eq!(estimator.estimate(leader(2, 1), &sent, &arrived), None);
+        assert_eq!(estimate_delay(&mut estimator, 1_100, 8_001), 8_000);
     }
 }

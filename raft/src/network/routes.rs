@@ -246,7 +246,7 @@ impl Routes {
             .compare_leader_log(request.vote, request.log_ids())
             .map_err(unavailable)?;
         self.check_history(sender, &request.history)?;
-        self.record_delay(sender, &request);
+        self.record_delay(&request);
         let leader = request.vote;
         let response = self
             .raft
@@ -261,14 +261,14 @@ impl Routes {
 
     /// Passes this request's delay to the store, so that the append time of its entries reflects
     /// when the leader appended them.
-    fn record_delay(&self, sender: u64, request: &wire::AppendRequest) {
+    fn record_delay(&self, request: &wire::AppendRequest) {
         let mut estimator = self
             .delay_estimator
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let transit_ms = estimator.estimate(sender, &request.sent, &self.disk.clock().now());
+        let transit_ms = estimator.estimate(request.vote, &request.sent, &self.disk.clock().now());
         // A heartbeat must not replace the delay of entries that are waiting to be appended.
-        if request.has_entries() {
+        if let Some(transit_ms) = transit_ms.filter(|_| request.has_entries()) {
             let delay_ms = transit_ms.saturating_add(request.age_ms);
             self.disk.set_request_delay(delay_ms);
         }
