@@ -84,6 +84,7 @@ mod verify;
 mod revert;
 
 mod fallback;
+mod health_gate;
 mod isolation;
 mod restore;
 

@@ -13,16 +13,16 @@ use std::collections::BTreeMap;
 
 use super::action::Effect;
 use super::context::{Flow, StepContext};
+use super::health_gate::{await_recent_probe, fail_health_check, fail_if_unhealthy};
 use super::input::{FailureKind, HealthProbe};
 use super::ledger::{Phase, Work};
 use super::part::{RejoinPart, SoakPart};
-use super::{data_checks, probes, work};
+use super::{data_checks, work};
 use crate::base::duration::{Millis, format_duration};
 use crate::base::failure::Class;
 use crate::base::limits::HEALTH_AGE_MAX;
 use crate::fleet::intent::Goal;
 use crate::fleet::observation::Rejoin;
-use crate::fleet::spread::Spread;
 use crate::plans::progress::Step;
 
 /// The interval between peer queries. Databases exchange heartbeats every few seconds.
@@ -83,19 +83,26 @@ pub(super) fn drive_verifying(context: &mut StepContext, work: &Work, probe: &He
         };
         return work::fail(context, Step::Verifying, Class::VersionMismatch, detail);
     }
-    // Do not time out in the middle of a run of healthy probes.
-    if context.elapsed(work.since_ms) >= deadlines.verify.0 && context.memory.good_probes == 0 {
-        let detail = format!(
-            "{}, {} after it started",
-            probe.describe(),
-            format_duration(deadlines.verify.0)
-        );
-        if context.memory.wrong_versions > 0 {
-            return work::fail(context, Step::Verifying, Class::VersionMismatch, detail);
-        }
-        return fail_health_check(context, Step::Verifying, probe, detail);
+    if context.elapsed(work.since_ms) < deadlines.verify.0 {
+        return Flow::Wait;
     }
-    Flow::Wait
+    if let Some(flow) = await_recent_probe(context, work, Step::Verifying, probe, deadlines.verify)
+    {
+        return flow;
+    }
+    // Do not time out in the middle of a run of healthy probes.
+    if context.memory.good_probes > 0 {
+        return Flow::Wait;
+    }
+    let detail = format!(
+        "{}, {} after it started",
+        probe.describe(),
+        format_duration(deadlines.verify.0)
+    );
+    if context.memory.wrong_versions > 0 {
+        return work::fail(context, Step::Verifying, Class::VersionMismatch, detail);
+    }
+    fail_health_check(context, Step::Verifying, probe, detail)
 }
 
 /// Counts the crashes during verification. It also uses the process manager's count, because
@@ -285,6 +292,11 @@ pub(super) fn drive_soaking(context: &mut StepContext, work: &Work, probe: &Heal
     if healthy_ms.is_none_or(|healthy_ms| healthy_ms < soak.0) {
         let soak_timeout = deadlines.soaking_max();
         if context.elapsed(work.since_ms) >= soak_timeout.0 {
+            if let Some(flow) =
+                await_recent_probe(context, work, Step::Soaking, probe, soak_timeout)
+            {
+                return flow;
+            }
             let detail = format!(
                 "the database did not stay healthy for a full soak period within {soak_timeout}"
             );
@@ -341,59 +353,6 @@ fn run_host_checks(context: &mut StepContext, work: &Work) -> Flow {
         };
     });
     Flow::Continue
-}
-
-/// Fails the work if the database has been unhealthy for longer than `health_grace`. This needs
-/// a recent probe, so that a suspended host does not fail a node on old data.
-fn fail_if_unhealthy(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Option<Flow> {
-    let Phase::At(step) = work.phase else {
-        return None;
-    };
-    let grace = work.intent.deadlines.health_grace;
-    let since = context.memory.unhealthy_since_ms?;
-    let unhealthy =
-        context.elapsed(since) > grace.0 && probe.age_ms(context.now.ms) <= HEALTH_AGE_MAX.0;
-    let detail = format!(
-        "health checks failed for longer than {grace}: {}",
-        probe.describe()
-    );
-    unhealthy.then(|| fail_health_check(context, step, probe, detail))
-}
-
-/// Fails the work because the database is unhealthy. If the cause lies outside this host, the class
-/// is `RejoinFailed`, which does not quarantine the release.
-fn fail_health_check(
-    context: &mut StepContext,
-    step: Step,
-    probe: &HealthProbe,
-    detail: String,
-) -> Flow {
-    let replication = probe.replication.as_ref();
-    // A member that starts without a quorum may not respond at all.
-    let is_running = (probe.responds() || (replication.is_some() && !probe.is_down()))
-        && !context.memory.has_crashed(probe);
-    let is_caught_up = replication.is_some_and(|it| it.caught_up.is_ok());
-    let applied = context.memory.applied.as_ref();
-    let spread = applied.map_or(Spread::Local, |it| it.spread);
-    // The first member that is rolled back cannot restore a quorum alone.
-    let awaits_others = replication.is_some()
-        && spread != Spread::Local
-        && context.work().is_some_and(Work::is_rollback);
-    let cause = if spread.is_cluster_wide(is_caught_up) || awaits_others {
-        Some("most other nodes are unhealthy too")
-    } else {
-        (replication.is_some() && probes::is_isolated(context))
-            .then_some("the host cannot reach the others")
-    };
-    match cause.filter(|_| is_running) {
-        Some(cause) => work::fail(
-            context,
-            step,
-            Class::RejoinFailed,
-            format!("{detail}; {cause}"),
-        ),
-        None => work::fail(context, step, Class::HealthGateFailed, detail),
-    }
 }
 
 /// Whether any peer has provided a baseline.

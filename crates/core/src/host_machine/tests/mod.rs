@@ -24,6 +24,7 @@ mod revert;
 mod crashes;
 
 mod isolation;
+mod lost_probes;
 
 mod data_checks;
 mod data_loss;

@@ -1,6 +1,6 @@
 //! A randomized test of the host state machine. It combines crashes, reboots, lost contact with the
-//! cluster, rejected permits, unhealthy binaries, failing operations (*effects*) and new work from
-//! the leader. When the faults stop, the node must return to rotation.
+//! cluster, rejected permits, lost probes, unhealthy binaries, failing operations (*effects*) and
+//! new work from the leader. When the faults stop, the node must return to rotation.
 //!
 //! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
 //! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
@@ -59,7 +59,7 @@ impl SeededRng {
 
 /// Injects or clears one random fault, or assigns new work.
 fn inject_fault(harness: &mut Harness, rng: &mut SeededRng) {
-    match rng.below(16) {
+    match rng.below(17) {
         0 => harness.crash(),
         // Reboot the host.
         1 => {
@@ -96,6 +96,7 @@ fn inject_fault(harness: &mut Harness, rng: &mut SeededRng) {
         11 => harness.unseen_by_peers = !harness.unseen_by_peers,
         12 => harness.applied.is_plan_active = !harness.applied.is_plan_active,
         13 => harness.model.running = None,
+        14 => harness.probes_are_lost = !harness.probes_are_lost,
         _ => {
             let is_unhealthy = rng.below(2) == 0;
             let goals = [update(), rollback(is_unhealthy), stage(None), Goal::Revert];
@@ -108,6 +109,7 @@ fn inject_fault(harness: &mut Harness, rng: &mut SeededRng) {
 fn recover(harness: &mut Harness, seed: u64) {
     harness.contact = true;
     harness.unseen_by_peers = false;
+    harness.probes_are_lost = false;
     harness.applied.is_plan_active = true;
     harness.unhealthy.clear();
     harness.failures.clear();

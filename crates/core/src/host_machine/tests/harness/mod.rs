@@ -105,6 +105,8 @@ pub(crate) struct Harness {
     pub replication: Option<Replication>,
     /// How long each probe waits for the database.
     pub response_ms: u64,
+    /// Probes return no result, as when they time out or cannot inspect the process.
+    pub probes_are_lost: bool,
     pub manager: ManagerStatus,
     /// Staging wrote the prepared file, which stays for the update that follows.
     is_prepared_early: bool,
@@ -191,6 +193,7 @@ impl Harness {
             serves_alone: false,
             replication: None,
             response_ms: 0,
+            probes_are_lost: false,
             manager: ManagerStatus::default(),
             is_prepared_early: false,
             unhealthy: BTreeSet::new(),
@@ -307,8 +310,14 @@ impl Harness {
                 self.send(Input::Contact { at_ms });
             }
             self.send(Input::AppliedState(self.applied.clone()));
-            self.send(Input::HealthProbe(self.probe()));
+            self.deliver_probe();
             self.send(Input::Tick);
+        }
+    }
+
+    fn deliver_probe(&mut self) {
+        if !self.probes_are_lost {
+            self.send(Input::HealthProbe(self.probe()));
         }
     }
 
@@ -363,7 +372,7 @@ impl Harness {
                 Action::SetReady(ready) => self.ready = ready,
                 Action::HealthProbe => {
                     self.now.ms += 1 + self.response_ms;
-                    self.send(Input::HealthProbe(self.probe()));
+                    self.deliver_probe();
                 }
                 Action::Propose(observation) => self.apply_report(observation),
                 Action::RequestPermit(permit) => self.handle_permit_request(permit),

@@ -1,0 +1,97 @@
+//! Fails a restarted database that is not healthy, and decides whether the release is to blame.
+//! `HealthGateFailed` quarantines the release, and `RejoinFailed` does not.
+
+use super::context::{Flow, StepContext};
+use super::input::HealthProbe;
+use super::ledger::{Phase, Work};
+use super::{probes, work};
+use crate::base::duration::Millis;
+use crate::base::failure::Class;
+use crate::base::limits::{HEALTH_AGE_MAX, RECONNECT_GRACE};
+use crate::fleet::spread::Spread;
+use crate::plans::progress::Step;
+
+/// How long a step waits for a probe after its timeout. The host must report before the leader
+/// gives up on the step.
+const LATE_PROBE_WAIT: Millis = Millis(RECONNECT_GRACE.0 - 5_000);
+
+/// Handles a step that has exceeded `timeout` without a recent probe of the new process. The
+/// database's health is then unknown, so the step waits for one more probe, and otherwise fails
+/// without blaming the release. Returns `None` if `probe` is recent.
+pub(super) fn await_recent_probe(
+    context: &mut StepContext,
+    work: &Work,
+    step: Step,
+    probe: &HealthProbe,
+    timeout: Millis,
+) -> Option<Flow> {
+    if probe.at_ms >= work.since_ms && probe.age_ms(context.now.ms) <= HEALTH_AGE_MAX.0 {
+        return None;
+    }
+    if context.elapsed(work.since_ms) < timeout.0.saturating_add(LATE_PROBE_WAIT.0) {
+        context.request_probe();
+        return Some(Flow::Wait);
+    }
+    let detail = format!(
+        "the database's health is unknown after {timeout}, because the health probes failed or \
+         were too slow; see the daemon's log on that host"
+    );
+    Some(work::fail(context, step, Class::RejoinFailed, detail))
+}
+
+/// Fails the work if the database has been unhealthy for longer than `health_grace`. This needs
+/// a recent probe, so that a suspended host does not fail a node on old data.
+pub(super) fn fail_if_unhealthy(
+    context: &mut StepContext,
+    work: &Work,
+    probe: &HealthProbe,
+) -> Option<Flow> {
+    let Phase::At(step) = work.phase else {
+        return None;
+    };
+    let grace = work.intent.deadlines.health_grace;
+    let since = context.memory.unhealthy_since_ms?;
+    let unhealthy =
+        context.elapsed(since) > grace.0 && probe.age_ms(context.now.ms) <= HEALTH_AGE_MAX.0;
+    let detail = format!(
+        "health checks failed for longer than {grace}: {}",
+        probe.describe()
+    );
+    unhealthy.then(|| fail_health_check(context, step, probe, detail))
+}
+
+/// Fails the work because the database is unhealthy. If the cause lies outside this host, the class
+/// is `RejoinFailed`, which does not quarantine the release.
+pub(super) fn fail_health_check(
+    context: &mut StepContext,
+    step: Step,
+    probe: &HealthProbe,
+    detail: String,
+) -> Flow {
+    let replication = probe.replication.as_ref();
+    // A member that starts without a quorum may not respond at all.
+    let is_running = (probe.responds() || (replication.is_some() && !probe.is_down()))
+        && !context.memory.has_crashed(probe);
+    let is_caught_up = replication.is_some_and(|it| it.caught_up.is_ok());
+    let applied = context.memory.applied.as_ref();
+    let spread = applied.map_or(Spread::Local, |it| it.spread);
+    // The first member that is rolled back cannot restore a quorum alone.
+    let awaits_others = replication.is_some()
+        && spread != Spread::Local
+        && context.work().is_some_and(Work::is_rollback);
+    let cause = if spread.is_cluster_wide(is_caught_up) || awaits_others {
+        Some("most other nodes are unhealthy too")
+    } else {
+        (replication.is_some() && probes::is_isolated(context))
+            .then_some("the host cannot reach the others")
+    };
+    match cause.filter(|_| is_running) {
+        Some(cause) => work::fail(
+            context,
+            step,
+            Class::RejoinFailed,
+            format!("{detail}; {cause}"),
+        ),
+        None => work::fail(context, step, Class::HealthGateFailed, detail),
+    }
+}
