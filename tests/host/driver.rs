@@ -54,6 +54,8 @@ struct Inner {
     passes_health_check: bool,
     /// The database listens on a different port than the daemon is configured to probe.
     wrong_port: bool,
+    /// Each probe takes this long, and then waits for the database until its timeout.
+    hangs_after: Option<Duration>,
     probe_count: u32,
     /// The names of the actions that were started, in order.
     effects: Vec<&'static str>,
@@ -80,6 +82,7 @@ impl ModelHost {
                 host,
                 passes_health_check: true,
                 wrong_port: false,
+                hangs_after: None,
                 probe_count: 0,
                 effects: Vec::new(),
                 violations: Vec::new(),
@@ -166,7 +169,7 @@ impl HostEffects for ModelHost {
         })
     }
 
-    fn probe(&self, drained: bool, _: Millis) -> BoxFuture<'_, HealthProbe> {
+    fn probe(&self, drained: bool, response_timeout: Millis) -> BoxFuture<'_, HealthProbe> {
         let mut inner = self.inner();
         inner.probe_count += 1;
         let known = [binary("1.0.0"), binary("1.1.0")];
@@ -194,7 +197,13 @@ impl HostEffects for ModelHost {
             replication: None,
             manager: Default::default(),
         };
-        Box::pin(async { probe })
+        let hangs_after = inner.hangs_after;
+        Box::pin(async move {
+            if let Some(inspection) = hangs_after {
+                sleep(inspection + response_timeout.as_duration()).await;
+            }
+            probe
+        })
     }
 
     fn sample<'a>(
@@ -282,6 +291,23 @@ async fn wrong_probe_port_does_not_drain_database() {
         "the database's own health check applies",
         async || model.switch.current().state == State::Drained,
     )
+    .await;
+}
+
+/// The driver's own limit of 10 s must not include the wait for the database.
+#[tokio::test]
+async fn slow_probe_of_a_hung_database_is_not_discarded() {
+    let model = ModelHost::new();
+    model.inner().passes_health_check = false;
+    model.inner().hangs_after = Some(Duration::from_millis(8_500));
+    let (_stop, stopped) = watch::channel(false);
+    tokio::spawn({
+        let model = model.clone();
+        async move { model.drive(stopped).await }
+    });
+    wait_until(2 * NODE_TIMEOUT, "the node leaves rotation", async || {
+        model.switch.current().state == State::Drained
+    })
     .await;
 }
 

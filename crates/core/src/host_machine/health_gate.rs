@@ -25,7 +25,9 @@ pub(super) fn await_recent_probe(
     probe: &HealthProbe,
     timeout: Millis,
 ) -> Option<Flow> {
-    if probe.at_ms >= work.since_ms && probe.age_ms(context.now.ms) <= HEALTH_AGE_MAX.0 {
+    // If the database hangs, the next probe waits for as long as this one did.
+    let age_max_ms = HEALTH_AGE_MAX.0.saturating_add(probe.waited_ms);
+    if probe.at_ms >= work.since_ms && probe.age_ms(context.now.ms) <= age_max_ms {
         return None;
     }
     if context.elapsed(work.since_ms) < timeout.0.saturating_add(LATE_PROBE_WAIT.0) {

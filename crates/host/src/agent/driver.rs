@@ -48,7 +48,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a drain request is repeated. Some databases undo a drain automatically: the Aegis
 /// database does so with its next heartbeat, within five seconds.
 const DRAIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
-/// Keeps a hung probe from blocking the next one. A database that takes this long is not healthy.
+/// Keeps a hung probe from blocking the next one. The wait for the database's response is extra, so
+/// that a database that hangs still yields a result.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Reports queue up only while another is being sent. The state machine repeats a dropped one.
 const REPORT_QUEUE_CAPACITY: usize = 16;
@@ -344,7 +345,8 @@ impl Driver {
         let (effects, events) = (self.effects.clone(), background.events.clone());
         let drained = self.host.ledger.drained;
         tokio::spawn(async move {
-            let probe = timeout(PROBE_TIMEOUT, effects.probe(drained, probe_timeout)).await;
+            let time_limit = PROBE_TIMEOUT.saturating_add(probe_timeout.as_duration());
+            let probe = timeout(time_limit, effects.probe(drained, probe_timeout)).await;
             if probe.is_err() {
                 tracing::warn!("database probe timed out");
             }

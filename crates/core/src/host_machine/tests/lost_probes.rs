@@ -97,3 +97,24 @@ fn probe_that_arrives_after_the_timeout_decides() {
         }
     }
 }
+
+#[test]
+fn hung_database_is_blamed_despite_a_long_health_timeout() {
+    let mut harness = unprobed_host();
+    harness.unhealthy.insert(new().digest);
+    // The first probe ends 5 s before the verify timeout, and the next one is still waiting.
+    harness.run_for(5_000);
+    harness.response_ms = 5_000;
+    deliver_one_probe(&mut harness);
+    let answer = harness.finish();
+    assert!(
+        matches!(
+            answer,
+            IntentResult::Failed {
+                class: Class::HealthGateFailed,
+                ..
+            }
+        ),
+        "{answer:?}"
+    );
+}
