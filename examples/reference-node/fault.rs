@@ -18,7 +18,7 @@ use crate::trailer::Release;
 pub enum Fault {
     None,
     CrashAtStart,
-    /// Runs, but never opens its port.
+    /// Opens another port, as a database may for its peers, but never its client port.
     HangAtStart,
     /// Healthy for `ms`, then exits with status 1 without saving.
     ExitAfter {

@@ -48,6 +48,7 @@ pub async fn run(release: Release, options: Serve, environment: Environment) -> 
             std::process::abort();
         }
         Fault::HangAtStart => {
+            let _peer_port = std::net::TcpListener::bind("127.0.0.1:0");
             log("injected fault: hanging at start");
             std::future::pending::<()>().await;
         }

@@ -57,7 +57,7 @@ enum Cause {
 }
 
 /// Each case is the expected class, how to provoke it, and the plan's failure policy.
-const CASES: [(Class, Cause, OnNodeFailure); 10] = [
+const CASES: [(Class, Cause, OnNodeFailure); 11] = [
     (Class::StagingFailed, Cause::WrongDigest, RollbackAll),
     (Class::DiskFull, Cause::DiskFull, RollbackAll),
     (Class::DrainFailed, Cause::Route("drain"), RollbackAll),
@@ -71,6 +71,11 @@ const CASES: [(Class, Cause, OnNodeFailure); 10] = [
     (
         Class::HealthGateFailed,
         Cause::Release("never-healthy"),
+        RollbackAll,
+    ),
+    (
+        Class::HealthGateFailed,
+        Cause::Release("hang-at-start"),
         RollbackAll,
     ),
     (

@@ -36,7 +36,7 @@ impl Executor {
         let asked_ms = boot_clock::now_ms();
         let peers = self.link.peers();
         let Probe {
-            health,
+            mut health,
             has_response,
             unknown_reason,
             replication,
@@ -52,7 +52,18 @@ impl Executor {
                 let unhealthy_process = running.as_ref().filter(|_| !health.healthy);
                 let process_error = match unhealthy_process {
                     Some(_) if is_unknown => unknown_reason,
-                    Some(running) => self.port_mismatch(running.identity.pid).await,
+                    Some(running) => match self.other_port(running.identity.pid).await {
+                        // The node is out of rotation already, and the cause may be a release that
+                        // hangs before it opens its client port. That must be rolled back.
+                        Some(port) if drained => {
+                            health.detail += &format!(
+                                "; it listens on port {port}, but not on port {}",
+                                self.paths.port
+                            );
+                            None
+                        }
+                        port => port.map(|port| self.wrong_port_message(port)),
+                    },
                     None => None,
                 };
                 (running, installed, process_error)
@@ -107,16 +118,20 @@ impl Executor {
         format!("a database is responding, but no process running {path} was found on port {port}")
     }
 
-    /// Returns a message if the process listens on a port other than the configured one. Such a
-    /// node stays in rotation, because the same wrong port on every host would otherwise drain the
-    /// whole cluster.
-    async fn port_mismatch(&self, pid: u32) -> Option<String> {
+    /// Returns the port on which the process listens, if it does not listen on the configured one.
+    async fn other_port(&self, pid: u32) -> Option<u16> {
         let port = self.paths.port;
-        let actual_port = run_blocking(move || proc::listens_elsewhere(pid, port)).await?;
-        Some(format!(
+        run_blocking(move || proc::listens_elsewhere(pid, port)).await
+    }
+
+    /// Describes a wrong port in the configuration. Such a node stays in rotation, because the same
+    /// wrong port on every host would otherwise drain the whole cluster.
+    fn wrong_port_message(&self, actual_port: u16) -> String {
+        let port = self.paths.port;
+        format!(
             "the database listens on port {actual_port}, but `database.address` has port {port}; correct the \
              configuration and restart the daemon"
-        ))
+        )
     }
 
     /// Returns the running process and the installed binary's digest. An error means that the
