@@ -53,6 +53,7 @@ pub fn sample() -> Sample {
         drained: false,
         safe_to_stop: Ok(()),
         has_response: false,
+        is_health_unknown: false,
         replication: None,
         disk_free_bytes: 1,
         generation: Generation::default(),

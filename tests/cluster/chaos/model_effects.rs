@@ -128,6 +128,7 @@ impl HostEffects for ModelEffects {
                 drained: database.drained,
                 safe_to_stop: Ok(()),
                 has_response: false,
+                is_health_unknown: false,
                 replication: None,
                 disk_free_bytes: 1 << 40,
                 generation: ledger.newest_generation,

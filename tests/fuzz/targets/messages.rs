@@ -154,6 +154,7 @@ fn peer_seeds() -> Vec<Vec<u8>> {
         drained: false,
         safe_to_stop: Ok(()),
         has_response: false,
+        is_health_unknown: false,
         replication: None,
         disk_free_bytes: 1 << 40,
         generation: Default::default(),

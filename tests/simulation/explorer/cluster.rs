@@ -184,6 +184,7 @@ impl Model {
                 drained: database.drained,
                 safe_to_stop: Ok(()),
                 has_response: false,
+                is_health_unknown: false,
                 replication: None,
                 disk_free_bytes: u64::MAX,
                 generation: ledger.newest_generation,

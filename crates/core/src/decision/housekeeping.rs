@@ -15,7 +15,7 @@ use crate::base::shared::sorted_lookup;
 use crate::decision::{no_return, quorum, recovery};
 use crate::fleet::intent::{Goal, PermitKind};
 use crate::fleet::node::Node;
-use crate::fleet::view::{ClusterView, Host};
+use crate::fleet::view::{ClusterView, Host, Sample};
 use crate::plans::plan::{Plan, Status};
 use crate::plans::progress::{self, Progress, Step};
 use crate::plans::strategy::Strategy;
@@ -133,7 +133,35 @@ fn fail_if_unhealthy(
         "unhealthy for {} after it was updated",
         format_duration(unhealthy_duration.0)
     );
-    Some(fail(plan, node, Class::HealthGateFailed, detail))
+    let sample = host.fresh_sample()?;
+    Some(fail_on_sample(
+        plan,
+        node,
+        sample,
+        Class::HealthGateFailed,
+        detail,
+    ))
+}
+
+/// Fails a node, but does not blame the release for a health check that could not be run.
+/// `HealthGateFailed` would quarantine the release.
+fn fail_on_sample(
+    plan: &Plan,
+    node: &Node,
+    sample: &Sample,
+    class: Class,
+    detail: String,
+) -> Command {
+    if class == Class::HealthGateFailed && sample.is_health_unknown {
+        let cause = sample
+            .remarks
+            .unhealthy_reason
+            .as_deref()
+            .unwrap_or("no reason was given");
+        let detail = format!("{detail}; the database's health is unknown: {cause}");
+        return fail(plan, node, Class::RejoinFailed, detail);
+    }
+    fail(plan, node, class, detail)
 }
 
 /// Fails a node that is waiting to stage a release if its database responds but its host cannot
@@ -216,12 +244,8 @@ fn fail_if_overdue(
     let elapsed_ms = state.run_ms().saturating_sub(progress.since_run_ms);
     let allowed_ms = deadline.0.saturating_add(RECONNECT_GRACE.0);
     (elapsed_ms > allowed_ms).then(|| {
-        fail(
-            plan,
-            node,
-            class,
-            format!("{step} took longer than {}", format_duration(allowed_ms)),
-        )
+        let detail = format!("{step} took longer than {}", format_duration(allowed_ms));
+        fail_on_sample(plan, node, sample, class, detail)
     })
 }
 

@@ -229,6 +229,7 @@ impl Simulation {
             drained: database.drained,
             safe_to_stop: Ok(()),
             has_response: false,
+            is_health_unknown: false,
             replication: None,
             disk_free_bytes: u64::MAX,
             generation: ledger.newest_generation,

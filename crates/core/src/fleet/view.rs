@@ -28,6 +28,9 @@ pub struct Sample {
     /// The database responded, if only with an error. Use `responds`.
     #[serde(default = "assume_response")]
     pub has_response: bool,
+    /// The health check could not be run, so `healthy` is false without evidence.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_health_unknown: bool,
     pub version: Option<String>,
     /// The digest of the running binary. `None` if no process is running.
     pub digest: Option<Digest>,

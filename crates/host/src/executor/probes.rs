@@ -184,6 +184,7 @@ impl Executor {
         Sample {
             replication: probe.replication.clone(),
             has_response: probe.has_response,
+            is_health_unknown: probe.process_error.is_some() && !probe.reports_healthy,
             healthy: healthy || error_while_healthy.is_some(),
             version,
             digest,

@@ -337,6 +337,7 @@ impl Rig {
                 drained: node.database.drained,
                 safe_to_stop: Ok(()),
                 has_response: false,
+                is_health_unknown: false,
                 replication: None,
                 disk_free_bytes: 1 << 40,
                 generation: node.generation,

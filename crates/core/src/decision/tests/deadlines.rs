@@ -202,6 +202,25 @@ fn restart_permit(fixture: &Fixture) -> Permit {
     }
 }
 
+/// `HealthGateFailed` would quarantine the release.
+#[test]
+fn unknown_health_does_not_blame_the_release() {
+    let overdue = [Step::Verifying, Step::Soaking].map(|step| {
+        let mut fixture = with_status(Status::Updating { step: Some(step) });
+        set_elapsed(&mut fixture, u64::from(u32::MAX));
+        fixture
+    });
+    let mut updated = Fixture::with_nodes(3);
+    let grace = updated.plan().strategy.deadlines.health_grace;
+    updated.set_unhealthy(2, grace.0 + 1);
+    updated.mark_updated([2]);
+    for mut fixture in overdue.into_iter().chain([updated]) {
+        fixture.set_health_unknown(2);
+        let expected = Some(("n2".to_owned(), Class::RejoinFailed));
+        assert_eq!(failed_node(&fixture), expected);
+    }
+}
+
 #[test]
 fn only_updated_nodes_fail_for_staying_unhealthy() {
     let unhealthy = || {

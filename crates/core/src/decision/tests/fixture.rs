@@ -149,6 +149,15 @@ impl Fixture {
         };
     }
 
+    /// Marks the node's health check as one that could not be run.
+    pub(crate) fn set_health_unknown(&mut self, number: u64) {
+        let Liveness::Recent { sample, .. } = &mut self.host(number).liveness else {
+            panic!("the host should have a recent sample");
+        };
+        let sample = std::sync::Arc::make_mut(sample);
+        (sample.healthy, sample.is_health_unknown) = (false, true);
+    }
+
     /// Marks the node's host as unreachable for the last `duration_ms`.
     pub(crate) fn set_unreachable(&mut self, number: u64, duration_ms: u64) {
         *self.host(number) = Host {
@@ -207,6 +216,7 @@ fn reachable_host(healthy: bool) -> Host {
         drained: false,
         safe_to_stop: Ok(()),
         has_response: false,
+        is_health_unknown: false,
         replication: None,
         disk_free_bytes: 1 << 30,
         generation: Generation::default(),

@@ -362,6 +362,7 @@ mod tests {
             drained: false,
             safe_to_stop: Ok(()),
             has_response: false,
+            is_health_unknown: false,
             replication: None,
             disk_free_bytes: 0,
             generation: Generation::default(),

@@ -500,6 +500,7 @@ impl World {
             drained: database.drained,
             safe_to_stop: Ok(()),
             has_response: member.host.responds(self.now),
+            is_health_unknown: false,
             replication: self.replication(id),
             // 1 TiB, so that disk space never blocks a plan.
             disk_free_bytes: 1 << 40,
