@@ -288,8 +288,13 @@ const PATCHES: &[Patch] = &[
     patch(
         "silence-is-sickness",
         "crates/core/src/decision/housekeeping.rs",
-        "        None => None,\n        Some(_) => host.unhealthy_for,",
-        "        None => PLANTED.then_some(host.unreachable_for),\n        Some(_) => host.unhealthy_for,",
+        "let unhealthy_duration = match host.fresh_sample() {",
+        "let is_silent = host.fresh_sample().is_none() && host.unreachable_for > grace;
+    if PLANTED && is_silent && progress.status == progress::Status::Updated && !plan.rolls_back(&node.name) {
+        let detail = format!(\"unhealthy for {} after it was updated\", host.unreachable_for);
+        return Some(fail(plan, node, Class::HealthGateFailed, detail));
+    }
+    let unhealthy_duration = match host.fresh_sample() {",
     ),
     // A plan ends as `RolledBack` although some nodes still run the new release.
     patch(
