@@ -1,4 +1,4 @@
-//! Tests that a host's disk and memory use stay flat over a hundred rolls (rolling updates),
+//! Tests that a host's disk and memory use stay flat over 200 rolls (rolling updates),
 //! provided that the journal (the cluster's audit log) is exported and pruned regularly.
 
 use std::fs;
@@ -13,23 +13,55 @@ use aegis_updates_testbed::{scenarios, stage};
 use serde_json::json;
 
 /// Default number of rolls. The environment variable `ROLLS` overrides it.
-const ROLLS: usize = 100;
+///
+/// Disk use is a sawtooth: the Raft log grows until a snapshot purges it and RocksDB compacts it.
+/// The first peak comes after about 100 rolls, and each half of the run must contain a peak.
+const ROLLS: usize = 200;
+/// The number of rolls after which the journal is pruned.
+const PRUNE_EVERY: usize = 10;
 /// Every third roll uses a new release. The others alternate between two known releases.
 const NEW_EVERY: usize = 3;
 const MIB: u64 = 1 << 20;
+/// RocksDB starts to flush at 4 MiB of write-ahead log (WAL), and accepts writes while it flushes.
+const WAL_BYTES_MAX: u64 = 8 * MIB;
 /// The most binaries that a host may retain: the 4 that ran most recently and 2 downloaded ones,
 /// plus up to 3 more of each kind that its record of update progress still refers to.
 const BINARIES_MAX: usize = 12;
 
-fn disk_usage(path: &Path) -> u64 {
-    let Ok(entries) = fs::read_dir(path) else {
+/// A host's resource use in bytes, without its binaries.
+#[derive(Debug, Clone, Copy, Default)]
+struct Usage {
+    /// All state files except the WAL, which swings by more than a leak would add.
+    disk: u64,
+    wal: u64,
+    memory: u64,
+}
+
+impl Usage {
+    fn max(self, other: Self) -> Self {
+        Self {
+            disk: self.disk.max(other.disk),
+            wal: self.wal.max(other.wal),
+            memory: self.memory.max(other.memory),
+        }
+    }
+
+    fn add_files(&mut self, path: &Path) {
+        if let Ok(entries) = fs::read_dir(path) {
+            for entry in entries.flatten() {
+                self.add_files(&entry.path());
+            }
+            return;
+        }
         // The path is a file, or has just been removed.
-        return fs::symlink_metadata(path).map_or(0, |file| file.len());
-    };
-    entries
-        .flatten()
-        .map(|entry| disk_usage(&entry.path()))
-        .sum()
+        let bytes = fs::symlink_metadata(path).map_or(0, |file| file.len());
+        let is_in_store = path.parent().is_some_and(|dir| dir.ends_with("raft/db"));
+        if is_in_store && path.extension().is_some_and(|extension| extension == "log") {
+            self.wal += bytes;
+        } else {
+            self.disk += bytes;
+        }
+    }
 }
 
 /// Returns the process's anonymous resident memory in bytes. The binary's own pages are excluded
@@ -48,16 +80,19 @@ fn anonymous_memory(pid: u32) -> u64 {
     kib * 1024
 }
 
-/// Returns the highest disk use (excluding binaries) and the highest daemon memory use of any host.
-fn peak_usage(cluster: &Cluster) -> (u64, u64) {
-    let hosts = || cluster.hosts.iter();
-    let state_dirs = ["raft", "ledger", "supervisor", "trust"];
-    let disk = hosts().map(|host| {
-        let usage_of = |name: &&str| disk_usage(&host.directory.join("updater").join(name));
-        state_dirs.iter().map(usage_of).sum::<u64>()
+/// Returns the highest current use of each resource on any host.
+fn highest_usage(cluster: &Cluster) -> Usage {
+    let hosts = cluster.hosts.iter().map(|host| {
+        let mut usage = Usage {
+            memory: anonymous_memory(host.daemon_pid().unwrap()),
+            ..Usage::default()
+        };
+        for name in ["raft", "ledger", "supervisor", "trust"] {
+            usage.add_files(&host.directory.join("updater").join(name));
+        }
+        usage
     });
-    let memory = hosts().map(|host| anonymous_memory(host.daemon_pid().unwrap()));
-    (disk.max().unwrap(), memory.max().unwrap())
+    hosts.fold(Usage::default(), Usage::max)
 }
 
 /// Exports, verifies and prunes the journal, as an operator's nightly job would.
@@ -81,7 +116,7 @@ fn max_binary_count(cluster: &Cluster) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a hundred rolls take half an hour: cargo test --test e2e endurance -- --ignored"]
+#[ignore = "200 rolls take 35 minutes: cargo xtask suites endurance"]
 async fn disk_and_memory_stay_flat_over_many_rolls() {
     let cluster = stage::cluster().await;
     let mut releases = Vec::new();
@@ -115,34 +150,26 @@ async fn disk_and_memory_stay_flat_over_many_rolls() {
         });
         let (status, response) = ended.await;
         assert_eq!(status, "Completed", "roll {roll}: {response:#}");
-        // Prune the journal and sample the usage ten times during the run.
-        if roll % (rolls / 10).max(1) == 0 {
+        let usage = highest_usage(&cluster);
+        samples.push(usage);
+        if roll % PRUNE_EVERY == 0 {
             let exported = cluster.hosts[0].directory.join(format!("{roll}.jsonl"));
             export(&cluster, &exported).await;
-            let (disk, memory) = peak_usage(&cluster);
-            println!(
-                "after {roll} rolls: {} KiB on disk and {} binaries, {} MiB in memory",
-                disk / 1024,
-                max_binary_count(&cluster),
-                memory / MIB
-            );
-            samples.push((disk, memory));
+            let binaries = max_binary_count(&cluster);
+            println!("after {roll} rolls: {usage:?}, {binaries} binaries");
         }
     }
     let (first_half, second_half) = samples.split_at(samples.len() / 2);
-    let disk = |samples: &[(u64, u64)]| samples.iter().map(|(disk, _)| *disk).max().unwrap();
-    let memory = |samples: &[(u64, u64)]| samples.iter().map(|(_, memory)| *memory).max().unwrap();
-    // The second half may use at most 25% more than the first. Short runs are exempt, because usage
-    // grows until fifty plans are retained and RocksDB starts compacting.
+    let peak = |samples: &[Usage]| samples.iter().copied().fold(Usage::default(), Usage::max);
+    let (first, second) = (peak(first_half), peak(second_half));
+    let peaks = format!("peaks: first half {first:?}, second half {second:?}");
+    println!("{peaks}");
+    assert!(first.max(second).wal <= WAL_BYTES_MAX, "WAL {peaks}");
     if rolls >= ROLLS {
-        assert!(
-            disk(second_half) <= disk(first_half) * 5 / 4,
-            "disk: {samples:?}"
-        );
-        assert!(
-            memory(second_half) <= memory(first_half) * 5 / 4,
-            "memory: {samples:?}"
-        );
+        // Steady growth doubles the peak. The teeth differ in height, because Raft snapshots follow
+        // a timer.
+        assert!(second.disk <= first.disk * 3 / 2, "disk {peaks}");
+        assert!(second.memory <= first.memory * 5 / 4, "memory {peaks}");
     }
     // Old binaries are deleted once a minute.
     wait_for(3 * WAIT_TIMEOUT, "old binaries are deleted", async || {
