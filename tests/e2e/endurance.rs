@@ -1,4 +1,4 @@
-//! Tests that a host's disk and memory use stay flat over 200 rolls (rolling updates),
+//! Tests that a host's disk and memory use stay flat over 300 rolls (rolling updates),
 //! provided that the journal (the cluster's audit log) is exported and pruned regularly.
 
 use std::fs;
@@ -15,8 +15,8 @@ use serde_json::json;
 /// Default number of rolls. The environment variable `ROLLS` overrides it.
 ///
 /// Disk use is a sawtooth: the Raft log grows until a snapshot purges it and RocksDB compacts it.
-/// The first peak comes after about 100 rolls, and each half of the run must contain a peak.
-const ROLLS: usize = 200;
+/// The peaks reach their full height after about 150 rolls, which the first half must cover.
+const ROLLS: usize = 300;
 /// The number of rolls after which the journal is pruned.
 const PRUNE_EVERY: usize = 10;
 /// Every third roll uses a new release. The others alternate between two known releases.
@@ -116,7 +116,7 @@ fn max_binary_count(cluster: &Cluster) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "200 rolls take 35 minutes: cargo xtask suites endurance"]
+#[ignore = "300 rolls take 50 minutes: cargo xtask suites endurance"]
 async fn disk_and_memory_stay_flat_over_many_rolls() {
     let cluster = stage::cluster().await;
     let mut releases = Vec::new();
