@@ -14,7 +14,7 @@ use super::growth::SimulatedRoll;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "for people: `cargo xtask measure page`"]
 async fn page() {
-    let browser = Browser::start().await.expect("chromedriver is installed");
+    let browser = Browser::start().await;
     let mut roll = SimulatedRoll::new(1_000, Duration::ZERO).await;
     roll.stage().await;
     // Update some nodes without delay, so that the page shows partial progress.
@@ -47,7 +47,7 @@ async fn page() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "takes the README's screenshot"]
 async fn readme() {
-    let browser = Browser::start().await.expect("chromedriver is installed");
+    let browser = Browser::start().await;
     let mut roll = SimulatedRoll::new(4, Duration::from_secs(1)).await;
     let names: Vec<_> = roll.rig.state().nodes.keys().cloned().collect();
     for (node, zone) in names.into_iter().zip(["east", "west", "west", "east"]) {

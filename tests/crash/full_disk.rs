@@ -19,18 +19,18 @@ const PAGE_SIZE: usize = 4096;
 struct Tmpfs(PathBuf);
 
 impl Tmpfs {
-    /// Returns `None` and prints `skipped:` if this process may not mount.
-    fn mount(mount_point: &Path, bytes: usize) -> Option<Self> {
+    fn mount(mount_point: &Path, bytes: usize) -> Self {
         let size = format!("size={bytes}");
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &size, "tmpfs"])
             .arg(mount_point)
-            .output();
-        if mounted.is_ok_and(|output| output.status.success()) {
-            return Some(Self(mount_point.to_owned()));
-        }
-        println!("skipped: needs root and permission to mount");
-        None
+            .output()
+            .unwrap();
+        assert!(
+            mounted.status.success(),
+            "this test needs root and permission to mount: {mounted:?}"
+        );
+        Self(mount_point.to_owned())
     }
 
     fn resize(&self, bytes: usize) {
@@ -51,28 +51,24 @@ impl Drop for Tmpfs {
 }
 
 #[test]
+#[ignore = "needs root and permission to mount: cargo xtask test --real"]
 fn update_on_full_disk_is_atomic_and_resumes() {
     let mut tally = Tally::new("full-disk");
     let binary_size = release("new").len().div_ceil(PAGE_SIZE) * PAGE_SIZE;
     // An update needs space for the host's progress record and five binaries: the installed one,
     // the download source, the downloaded copy, the backup, and the copy prepared for the swap.
     for bytes in (2 * binary_size..7 * binary_size).step_by(PAGE_SIZE) {
-        match run_case(bytes) {
-            Ok(None) => return,
-            Ok(Some(installed)) => tally.record("enospc", Ok(installed)),
-            Err(error) => tally.record("enospc", Err(format!("with {bytes} bytes: {error}"))),
-        }
+        let outcome = run_case(bytes).map_err(|error| format!("with {bytes} bytes: {error}"));
+        tally.record("enospc", outcome);
     }
     tally.finish();
 }
 
-/// Returns the outcome of the first attempt, or `None` if this process may not mount.
-fn run_case(bytes: usize) -> Result<Option<String>, String> {
+/// Returns the outcome of the first attempt.
+fn run_case(bytes: usize) -> Result<String, String> {
     let root = tempfile::tempdir().unwrap();
     // Start with a large disk so that the setup succeeds, and shrink it afterwards.
-    let Some(disk) = Tmpfs::mount(root.path(), 64 << 20) else {
-        return Ok(None);
-    };
+    let disk = Tmpfs::mount(root.path(), 64 << 20);
     let host_files = HostFiles::create(root.path());
     let baseline = Baseline::capture(&host_files);
     disk.resize(bytes.max(used_bytes(root.path())));
@@ -100,7 +96,7 @@ fn run_case(bytes: usize) -> Result<Option<String>, String> {
             ));
         }
     }
-    Ok(Some(format!("{installed}-{outcome}")))
+    Ok(format!("{installed}-{outcome}"))
 }
 
 /// Returns the bytes in use. A mounted file system cannot be shrunk below this size.

@@ -14,13 +14,14 @@ use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::cluster::cleanup::kill_processes_under;
 use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli};
+use aegis_updates_testbed::support::prerequisites::require_root;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use serde_json::json;
 use tokio::time::{Duration, timeout};
 
 use crate::fail_points::control;
 use crate::helpers::{host, leader};
-use crate::power_cuts::disks::{can_cut_power, path_str, run};
+use crate::power_cuts::disks::{path_str, require_loop_devices, run};
 use crate::tally::Tally;
 
 const DISK_BYTES: u64 = 256 << 20;
@@ -41,9 +42,7 @@ enum DiskFault {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "members on disks without room: minutes, and loop devices; run on demand with RUNS=n"]
 async fn full_disk_stops_member_without_losing_writes() {
-    if !can_cut_power() {
-        return;
-    }
+    require_loop_devices();
     let runs: usize = std::env::var("RUNS").map_or(4, |text| text.parse().unwrap());
     let mut tally = Tally::new("member-disk");
     for run in 0..runs {
@@ -59,11 +58,9 @@ async fn full_disk_stops_member_without_losing_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and permission to mount: cargo xtask test --real"]
 async fn full_disk_of_exited_leader_is_named_until_space_returns() {
-    if !can_mount() {
-        println!("skipped: needs root and permission to mount");
-        return;
-    }
+    require_root();
     let mut cluster = control::cluster().await;
     cluster.host_mut("n2").unwrap().kill().await.unwrap();
     let disk = Disk::mount_under(&host(&cluster, "n2").directory, DiskFault::FileSystemFull);
@@ -79,12 +76,6 @@ async fn full_disk_of_exited_leader_is_named_until_space_returns() {
     cluster.start_daemon("n2").unwrap();
     wait_for_output(&cluster, "n1", "status", "OK ").await;
     kill_processes_under(cluster.directory());
-}
-
-fn can_mount() -> bool {
-    let arguments = ["--mount", "true"];
-    let output = Command::new("unshare").args(arguments).output();
-    output.is_ok_and(|output| output.status.success())
 }
 
 /// Runs a command on a member until it prints `expected`, however its lines are wrapped.

@@ -13,7 +13,7 @@ use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
-use aegis_updates_testbed::support::strace::{Strace, is_available};
+use aegis_updates_testbed::support::strace::Strace;
 
 use crate::helpers;
 use crate::helpers::host;
@@ -24,10 +24,8 @@ const CALLS: &str = "trace=write,pwrite64,writev,sendto,sendmsg,copy_file_range,
 const ROLL_TIMEOUT: Duration = Duration::from_secs(180);
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs strace: cargo xtask test --real"]
 async fn swap_is_durable_before_database_stops() {
-    if !is_available() {
-        return;
-    }
     let mut cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     let leader = helpers::leader(&cluster).await;
@@ -37,9 +35,7 @@ async fn swap_is_durable_before_database_stops() {
     let pid = host(&cluster, &node).daemon_pid().unwrap();
     // `-s` prints enough data to see the permit in a log entry, and `-y` prints the paths of file
     // descriptors.
-    let Some(strace) = Strace::attach(pid, &["-y", "-s", "2048", "-e", CALLS], &log).await else {
-        return;
-    };
+    let strace = Strace::attach(pid, &["-y", "-s", "2048", "-e", CALLS], &log).await;
     roll(&mut cluster, &node).await;
     let trace = strace.detach().await;
     stage::wait_all_healthy(&cluster, &observer).await;

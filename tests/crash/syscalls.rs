@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use aegis_updates_testbed::support::strace::{Strace, is_available};
+use aegis_updates_testbed::support::strace::Strace;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
@@ -54,19 +54,18 @@ fn stride() -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs strace: cargo xtask test --real"]
 async fn update_is_atomic_at_every_system_call() {
     sweep("syscalls-update", Operation::Update).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs strace: cargo xtask test --real"]
 async fn rollback_is_atomic_at_every_system_call() {
     sweep("syscalls-rollback", Operation::RollBack).await;
 }
 
 async fn sweep(suite: &'static str, operation: Operation) {
-    if !is_available() {
-        return;
-    }
     let mut tally = Tally::new(suite);
     for (kind_index, calls) in CALLS.into_iter().enumerate() {
         for fault in [Fault::Kill, Fault::Eio] {
@@ -93,10 +92,8 @@ async fn sweep(suite: &'static str, operation: Operation) {
 /// A file that is already in place must be synced again, because the process that renamed it may
 /// have died before it synced the directory.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs strace: cargo xtask test --real"]
 async fn existing_files_are_synced_before_reuse() {
-    if !is_available() {
-        return;
-    }
     let root = tempfile::tempdir().unwrap();
     HostFiles::create(root.path());
     // Update once, then trace the syncs of a second update, which finds every file in place.
@@ -106,9 +103,7 @@ async fn existing_files_are_synced_before_reuse() {
     let mut child = spawn_child(root.path(), Operation::Update).await;
     let log = root.path().join("strace");
     let arguments = ["-y", "-e", "trace=fsync"];
-    let Some(strace) = Strace::attach(child.id().unwrap(), &arguments, &log).await else {
-        return;
-    };
+    let strace = Strace::attach(child.id().unwrap(), &arguments, &log).await;
     release_child(&mut child).await;
     assert!(child.wait().await.unwrap().success());
     let strace_log = strace.wait_for_exit().await;
@@ -145,9 +140,6 @@ async fn run_case(
     let trace = format!("trace={calls}");
     let log = root.path().join("strace");
     let strace = Strace::attach(child.id().unwrap(), &["-e", &trace, "-e", &inject], &log).await;
-    let Some(strace) = strace else {
-        return Ok(None);
-    };
     release_child(&mut child).await;
     // The failed write may have been the runtime's own wakeup, which hangs the process. Kill it in
     // that case.

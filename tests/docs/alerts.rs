@@ -58,11 +58,10 @@ fn test_groups(alert: &str, cases: &Value) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "needs promtool: cargo xtask test --real"]
 fn alerts_fire_only_in_their_firing_cases() {
-    let Some(promtool) = std::env::var_os("TESTED_PROMTOOL") else {
-        println!("skipped: needs promtool, with its path in TESTED_PROMTOOL");
-        return;
-    };
+    let promtool = std::env::var_os("TESTED_PROMTOOL")
+        .expect("this test needs promtool, with its path in TESTED_PROMTOOL");
     let cases = read_yaml(CASES);
     let groups: Vec<_> = cases
         .as_object()

@@ -14,6 +14,7 @@ use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli, run_cli_ok};
+use aegis_updates_testbed::support::prerequisites::require_program;
 use aegis_updates_testbed::support::wait::wait_until;
 use serde_json::json;
 use tokio::process::Command;
@@ -129,6 +130,24 @@ async fn restore_through_age(old_cluster: &Cluster, new_cluster: &Cluster) {
 /// Tokens and scopes survive the loss of all hosts through a cluster-state backup.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_restores_state_into_a_new_cluster() {
+    assert_backup_restores(async |old_cluster, new_cluster| {
+        let file = old_cluster.hosts[0].directory.join("whole");
+        let restore = ["--yes", "cluster", "restore", file.to_str().unwrap()];
+        run_cli_ok(new_cluster, "n3", &restore).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs age: cargo xtask test --real"]
+async fn encrypted_backup_restores_state_into_a_new_cluster() {
+    require_program("age");
+    assert_backup_restores(restore_through_age).await;
+}
+
+/// Checks the state that `transfer` restores from an old cluster into a new one. A plain backup is
+/// in the file `whole` on the old cluster's first host.
+async fn assert_backup_restores(transfer: impl AsyncFnOnce(&Cluster, &Cluster)) {
     // Create a token and a scope. Save a backup of them, and a copy with one character altered.
     let old_cluster = stage::cluster().await;
     let published = old_cluster
@@ -173,17 +192,7 @@ async fn backup_restores_state_into_a_new_cluster() {
     };
     let refused = restore("changed").await;
     assert_eq!(refused.status.code(), Some(2), "{refused:?}");
-    if Command::new("age").arg("--version").output().await.is_ok() {
-        restore_through_age(&old_cluster, &new_cluster).await;
-    } else {
-        println!("skipped: the encrypted archive needs age");
-        run_cli_ok(
-            &new_cluster,
-            "n3",
-            &["--yes", "cluster", "restore", &path_to("whole")],
-        )
-        .await;
-    }
+    transfer(&old_cluster, &new_cluster).await;
     // The restored token can roll the restored scope, and then the other nodes.
     let roll = ["--yes", "--token-file", &path_to("dora"), "roll", "1.1.0"].map(str::to_owned);
     let roll: Vec<&str> = roll.iter().map(String::as_str).collect();

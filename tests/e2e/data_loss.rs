@@ -15,6 +15,7 @@ use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
 use aegis_updates_testbed::support::http::request;
+use aegis_updates_testbed::support::prerequisites::require_firewall;
 use aegis_updates_testbed::support::wait::wait_for;
 use serde_json::json;
 
@@ -90,7 +91,9 @@ pub const ROLLED_BACK: i32 = 11;
 pub const NEEDS_OPERATOR: i32 = 13;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and nft: cargo xtask test --real"]
 async fn rehearsal_refuses_bad_releases_before_any_drain() {
+    require_firewall();
     let cluster = cluster().await;
     // Each case is a version, its fault, and phrases that the output must contain.
     let cases = [
@@ -153,7 +156,9 @@ async fn rehearsal_refuses_bad_releases_before_any_drain() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and nft: cargo xtask test --real"]
 async fn node_that_lost_data_stays_drained_until_restored() {
+    require_firewall();
     let cluster = cluster().await;
     // Without a rehearsal, the check after the restart finds the problem and rolls back.
     let skip = ["--skip-rehearsal"];
@@ -196,7 +201,9 @@ async fn node_that_lost_data_stays_drained_until_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and nft: cargo xtask test --real"]
 async fn loss_after_a_restart_needs_explicit_acceptance() {
+    require_firewall();
     let cluster = cluster().await;
     let flags = [
         "--nodes",
@@ -241,7 +248,9 @@ async fn loss_after_a_restart_needs_explicit_acceptance() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and nft: cargo xtask test --real"]
 async fn rollback_detects_a_change_that_keeps_the_count() {
+    require_firewall();
     let cluster = cluster().await;
     // The new release changes the documents' format, so a rollback must restore the old copy. That
     // would discard the edit on n2.
@@ -308,7 +317,9 @@ async fn rollback_detects_a_change_that_keeps_the_count() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and nft: cargo xtask test --real"]
 async fn deletes_that_bypass_the_balancer_cause_no_alarm() {
+    require_firewall();
     let cluster = cluster().await;
     let addresses: Arc<Vec<String>> = Arc::new(cluster.databases().into_values().collect());
     // Write 800 keys to each database, then delete keys directly throughout a healthy roll.

@@ -10,6 +10,7 @@ use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
 use aegis_updates_testbed::support::http::request;
+use aegis_updates_testbed::support::prerequisites::require_firewall;
 use aegis_updates_testbed::support::release::reference_node;
 use aegis_updates_testbed::support::wait::wait_for;
 use serde_json::json;
@@ -70,7 +71,9 @@ async fn has_key(cluster: &Cluster, host: usize, key: &str) -> bool {
 /// With `--back-up-data`, both automatic and manual rollbacks restore the copy of the data
 /// directory.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and nft: cargo xtask test --real"]
 async fn rollback_restores_data_directory_copy() {
+    require_firewall();
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     write(&cluster, "before").await;
@@ -112,7 +115,9 @@ async fn rollback_restores_data_directory_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and nft: cargo xtask test --real"]
 async fn rollback_fails_if_its_copy_is_deleted_meanwhile() {
+    require_firewall();
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
     let recipe = Recipe::faulty("1.1.0", "slow-stop=4000");
@@ -161,7 +166,9 @@ fn set_restore_hook(cluster: &Cluster, script: &str) {
 /// Runs `rollback --restore` without a restore hook, then with one that fails, then with one that
 /// works.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and nft: cargo xtask test --real"]
 async fn rollback_restores_database_backups_after_irreversible_release() {
+    require_firewall();
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     // Runs the CLI, asserts that the output contains the text, and returns whether the command

@@ -6,6 +6,7 @@ use std::process::Stdio;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage::{self, FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
+use aegis_updates_testbed::support::prerequisites::require_firewall;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 
@@ -71,7 +72,9 @@ fn count(cluster: &Cluster, action: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and nft: cargo xtask test --real"]
 async fn findings_come_before_the_first_drain() {
+    require_firewall();
     let cluster = cluster().await;
     let recipe = Recipe::faulty("1.1.0", "compresses-documents");
     let (release, url) = cluster.publish(&recipe, "1.1.0").await.unwrap();

@@ -269,11 +269,9 @@ async fn cluster_replace_swaps_the_leader_for_a_new_member() {
 /// After 400 days the API token has expired, but the members still form a quorum and can create
 /// join tokens.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
 async fn cluster_restarts_after_400_days() {
-    if !Path::new(FAKETIME).exists() {
-        println!("skipped: needs libfaketime");
-        return;
-    }
+    assert!(Path::new(FAKETIME).exists(), "this test needs libfaketime");
     let mut cluster = stage::cluster().await;
     let environment = [
         ("LD_PRELOAD", FAKETIME),

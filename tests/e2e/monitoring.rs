@@ -26,13 +26,13 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts a Prometheus that scrapes the cluster. Returns `None` if it is not installed.
-    pub fn start(cluster: &Cluster) -> Option<Self> {
+    /// Starts a Prometheus that scrapes the cluster.
+    pub fn start(cluster: &Cluster) -> Self {
         let probes = cluster.hosts.iter().map(|host| host.ports.probes.address());
         let targets: Vec<String> = probes.map(|address| format!("\"{address}\"")).collect();
         // Also scrape the file `numbers` on the origin (the test's web server), in which a test can
         // publish its own metrics.
-        let origin = cluster.origin.as_ref()?.url("");
+        let origin = cluster.origin.as_ref().unwrap().url("");
         let origin = origin.trim_start_matches("http://").trim_end_matches('/');
         let config = format!(
             "global: {{ scrape_interval: 250ms, scrape_timeout: 250ms }}\nscrape_configs:\n  - job_name: aegis-updates\n    \
@@ -50,8 +50,8 @@ impl Prometheus {
         command.arg(format!("--web.listen-address={address}"));
         command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"]);
         command.stdout(Stdio::null()).stderr(Stdio::null());
-        let process = command.spawn().ok()?;
-        Some(Self { process, address })
+        let process = command.spawn().expect("this test needs Prometheus");
+        Self { process, address }
     }
 
     /// Returns the number of series that the query matched at any time in the last ten minutes.
@@ -74,13 +74,11 @@ impl Drop for Prometheus {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Prometheus: cargo xtask test --real"]
 async fn every_dashboard_panel_has_data_after_rollback() {
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
-    let Some(prometheus) = Prometheus::start(&cluster) else {
-        println!("skipped: needs prometheus");
-        return;
-    };
+    let prometheus = Prometheus::start(&cluster);
     let all_healthy_query = "sum(aegis_updates_node_healthy) == 3";
     wait_for(
         WAIT_TIMEOUT,

@@ -71,6 +71,7 @@ async fn failing_receivers_do_not_delay_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Alertmanager: cargo xtask test --real"]
 async fn alertmanager_accepts_the_alerts() {
     let directory = tempfile::tempdir().unwrap();
     fs::write(
@@ -92,15 +93,12 @@ async fn alertmanager_accepts_the_alerts() {
         "--web.listen-address",
         &address,
     ]);
-    let Ok(_alertmanager) = command
+    let _alertmanager = command
         .current_dir(&directory)
         .stderr(Stdio::null())
         .kill_on_drop(true)
         .spawn()
-    else {
-        println!("skipped: needs prometheus-alertmanager");
-        return;
-    };
+        .expect("this test needs prometheus-alertmanager");
     let mut cluster = stage::cluster().await;
     let url_file = directory.path().join("url");
     fs::write(&url_file, format!("http://{address}")).unwrap();

@@ -12,6 +12,7 @@ use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli, run_cli_ok};
+use aegis_updates_testbed::support::prerequisites::require_program;
 use tokio::process::Command;
 
 use crate::approvals::Approver;
@@ -47,11 +48,8 @@ async fn publish_release(cluster: &Cluster, version: &str, fault: &str) -> Strin
 /// works in a scope (a named group of nodes) with approvers.
 #[tokio::test(flavor = "multi_thread")]
 async fn external_program_approves_plans_for_its_scope() {
-    for program in ["python3", "openssl"] {
-        if Command::new(program).arg("--help").output().await.is_err() {
-            return println!("skipped: needs {program}");
-        }
-    }
+    require_program("python3");
+    require_program("openssl");
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
     let path_to = |name: &str| cluster.hosts[0].directory.join(name).display().to_string();

@@ -27,11 +27,9 @@ async fn read_text(browser: &Browser, selector: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs chromedriver and chromium: cargo xtask test --real"]
 async fn console_shows_history_and_starts_a_previewed_roll() {
-    let Some(browser) = Browser::start().await else {
-        println!("skipped: needs chromedriver and chromium");
-        return;
-    };
+    let browser = Browser::start().await;
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
     let alice_token = create_token(&cluster, "alice", &["--role", "operator"]).await;
@@ -109,11 +107,9 @@ const ADD_FINDINGS: &str = "void (Response.prototype.json = async function () {
 })";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs chromedriver and chromium: cargo xtask test --real"]
 async fn console_shows_a_failure_findings_and_a_dead_host() {
-    let Some(browser) = Browser::start().await else {
-        println!("skipped: needs chromedriver and chromium");
-        return;
-    };
+    let browser = Browser::start().await;
     let mut cluster = stage::cluster().await;
     stage::observe(&cluster).await;
     let token = create_token(&cluster, "alice", &["--role", "operator"]).await;

@@ -100,11 +100,9 @@ async fn start_approved_roll(cluster: &Cluster, browser: &Browser, alice_token: 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs chromedriver and chromium: cargo xtask test --real"]
 async fn web_page_pauses_and_rolls_back_a_roll() {
-    let Some(browser) = Browser::start().await else {
-        println!("skipped: needs chromedriver and chromium");
-        return;
-    };
+    let browser = Browser::start().await;
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
     let alice_token = create_token(&cluster, "alice", &["--role", "operator"]).await;

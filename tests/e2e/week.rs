@@ -63,7 +63,7 @@ const EXPECTED_NOTIFICATIONS: [&str; 15] = [
 #[ignore = "a week takes five minutes, and needs HAProxy and Prometheus: cargo xtask suites week"]
 async fn week_of_operations_fails_no_request() {
     let mut cluster = stage::cluster().await;
-    let prometheus = Prometheus::start(&cluster).expect("Prometheus is installed");
+    let prometheus = Prometheus::start(&cluster);
     set_failed_orders(&cluster, 0);
     // Configure a health check on a Prometheus metric, and append notifications to a file.
     let notifications_file = cluster.directory().join("messages");

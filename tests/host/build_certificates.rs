@@ -254,13 +254,12 @@ async fn invalid_builder_configuration_fails_closed() {
 /// Certificates are exchanged in both directions with securesystemslib, a Python signing library.
 /// It signs with Ed25519 and with ECDSA on P-256, as build services do.
 #[tokio::test]
+#[ignore = "needs python-tuf: cargo xtask test --real"]
 async fn certificates_interoperate_with_securesystemslib() {
     let fixture = RepositoryFixture::new().await;
     let file = fixture.path("built");
     fs::write(&file, "1.1.0").unwrap();
-    if run_python_tuf(&[fixture.path("host"), file], "certify").is_none() {
-        return;
-    }
+    run_python_tuf(&[fixture.path("host"), file], "certify");
     let host_path = |name: &str| fixture.path("host").join(name);
     let python_certificates = ["ed25519.json", "ecdsa.json"].map(|name| {
         let text = fs::read_to_string(host_path(name)).unwrap();
@@ -277,7 +276,7 @@ async fn certificates_interoperate_with_securesystemslib() {
     let our_certificate = certificate(&fixture, "ci", "https://ci.example", "1.1.0").await;
     let text = fixture.path("ours.json");
     fs::write(&text, serde_json::to_string(&our_certificate).unwrap()).unwrap();
-    let certified_digest = run_python_tuf(&[text, public], "certified").unwrap();
+    let certified_digest = run_python_tuf(&[text, public], "certified");
     assert_eq!(certified_digest, binary("1.1.0").digest.to_string());
 }
 

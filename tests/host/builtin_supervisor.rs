@@ -346,13 +346,11 @@ async fn supervisor_continues_when_state_file_is_unwritable() {
 /// The file system has inodes only for the settings, and none for the state file, the log or the
 /// socket.
 #[tokio::test]
+#[ignore = "needs root and permission to mount: cargo xtask test --real"]
 async fn supervisor_starts_database_on_full_disk() {
     let mut host = TestHost::new(&Recipe::healthy("1.0.0"));
     let data_dir = host.settings.data_dir.clone();
-    host.mounted = TmpfsMount::mount(&data_dir, "nr_inodes=2");
-    if host.mounted.is_none() {
-        return;
-    }
+    host.mounted = Some(TmpfsMount::mount(&data_dir, "nr_inodes=2"));
     host.save_settings();
     let manager = host.manager.clone();
     let starting = tokio::spawn(async move { manager.ensure_supervisor().await });

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::copy::{CopyId, CopyKind};
 use aegis_updates_host::copies::{DataDir, SavedFiles, Store};
+use aegis_updates_testbed::support::prerequisites::require_root;
 
 const NOBODY: u32 = 65534;
 
@@ -104,10 +105,9 @@ fn restore_replaces_a_new_link_and_leaves_its_target_alone() {
 }
 
 #[test]
+#[ignore = "needs root: cargo xtask test --real"]
 fn files_that_the_user_cannot_read_are_neither_copied_nor_removed() {
-    if !is_root() {
-        return println!("skipped: needs root");
-    }
+    require_root();
     let fixture = Fixture::new();
     fixture.private_directory();
     fixture.link("data/stolen", "private/keep");
@@ -190,11 +190,15 @@ fn store_that_the_user_substituted_is_rejected() {
     fixture.private_directory();
     fixture.link("data/.aegis-updates-copies", "private");
     assert!(Store::create(&fixture.data()).is_err());
-    if is_root() {
-        fs::remove_file(fixture.path("data/.aegis-updates-copies")).unwrap();
-        fixture.write("data/.aegis-updates-copies/c-1/keys", "forged");
-        assert!(Store::open(&fixture.path("data")).is_err());
-    }
+}
+
+#[test]
+#[ignore = "needs root: cargo xtask test --real"]
+fn store_that_the_user_owns_is_rejected() {
+    require_root();
+    let fixture = Fixture::new();
+    fixture.write("data/.aegis-updates-copies/c-1/keys", "forged");
+    assert!(Store::open(&fixture.path("data")).is_err());
 }
 
 #[test]

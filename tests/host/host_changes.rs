@@ -24,6 +24,7 @@ use aegis_updates_host::process::{ProcessManager, proc};
 use aegis_updates_host::supervisor::{DesiredState, Status, write_allowlist};
 use aegis_updates_host::system::session::Owner;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
+use aegis_updates_testbed::support::prerequisites::require_root;
 use aegis_updates_testbed::support::release::Recipe;
 use aegis_updates_testbed::support::wait::wait_until;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
@@ -202,12 +203,10 @@ async fn stopped_database_restarts_if_daemon_does_not_return() {
 
 /// The database gets the hard limit on open files and all of its configured supplementary groups.
 #[tokio::test]
+#[ignore = "needs root: cargo xtask test --real"]
 async fn database_gets_file_limit_and_supplementary_groups() {
     let mut host = TestHost::new(&Recipe::healthy("1.0.0"));
-    if !rustix::process::geteuid().is_root() {
-        println!("skipped: needs root");
-        return;
-    }
+    require_root();
     let owner = Owner {
         user: 0,
         group: 0,
@@ -225,12 +224,10 @@ async fn database_gets_file_limit_and_supplementary_groups() {
 /// The daemon must distinguish an unwritable directory from another cluster's ownership marker, the
 /// file next to the binary that names the managing cluster.
 #[test]
+#[ignore = "needs root and permission to mount: cargo xtask test --real"]
 fn read_only_directory_is_not_an_ownership_conflict() {
     let directory = tempfile::tempdir().unwrap();
-    let mounted = TmpfsMount::mount(directory.path(), "ro");
-    if mounted.is_none() {
-        return;
-    }
+    let _mounted = TmpfsMount::mount(directory.path(), "ro");
     match marker::claim(&directory.path().join("database"), "c-1") {
         Err(marker::Error::Io(error)) => assert!(error.is_not_writable(), "{error}"),
         other => panic!("{other:?}"),

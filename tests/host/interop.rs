@@ -13,16 +13,12 @@ use aegis_updates_host::trust::editor::LocalRepository;
 
 use super::threats::{NOW, RepositoryFixture, binary};
 
-/// Runs a subcommand of `other_tuf.py` and returns its output. Returns `None` if python-tuf is not
-/// installed.
-pub fn run_python_tuf(arguments: &[PathBuf], subcommand: &str) -> Option<String> {
+/// Runs a subcommand of `other_tuf.py` and returns its output.
+pub fn run_python_tuf(arguments: &[PathBuf], subcommand: &str) -> String {
     let python = std::env::var_os("TESTED_PYTHON").map(PathBuf::from);
-    let Some(python) = python.filter(|python| python.exists()) else {
-        println!(
-            "skipped: needs python-tuf, which `cargo xtask setup` installs where there is Python"
-        );
-        return None;
-    };
+    let python = python
+        .filter(|python| python.exists())
+        .expect("this test needs python-tuf, which `cargo xtask test --real` installs");
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/host/other_tuf.py");
     let output = Command::new(python)
         .arg("-B")
@@ -33,10 +29,11 @@ pub fn run_python_tuf(arguments: &[PathBuf], subcommand: &str) -> Option<String>
         .unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{stderr}");
-    Some(String::from_utf8(output.stdout).unwrap())
+    String::from_utf8(output.stdout).unwrap()
 }
 
 #[tokio::test]
+#[ignore = "needs python-tuf: cargo xtask test --real"]
 async fn reads_repository_created_by_python_tuf() {
     let fixture = RepositoryFixture::new().await;
     let file = fixture.path("program");
@@ -44,9 +41,7 @@ async fn reads_repository_created_by_python_tuf() {
     // python-tuf creates for this file.
     fs::write(&file, "1.0.0").unwrap();
     fs::remove_dir_all(fixture.path("repository")).unwrap();
-    if run_python_tuf(&[fixture.path("repository"), file], "make").is_none() {
-        return;
-    }
+    run_python_tuf(&[fixture.path("repository"), file], "make");
     let verified = fixture
         .read_at(&fixture.pinned("repository"), NOW)
         .await
@@ -61,6 +56,7 @@ async fn reads_repository_created_by_python_tuf() {
 }
 
 #[tokio::test]
+#[ignore = "needs python-tuf: cargo xtask test --real"]
 async fn python_tuf_reads_our_repository() {
     let fixture = RepositoryFixture::new().await;
     let (directory, name) = (
@@ -69,7 +65,5 @@ async fn python_tuf_reads_our_repository() {
     );
     let root = LocalRepository::new(directory.clone()).root_path().unwrap();
     let output = run_python_tuf(&[directory, root, name.into()], "read");
-    if let Some(output) = output {
-        assert_eq!(output, "1.0.0");
-    }
+    assert_eq!(output, "1.0.0");
 }

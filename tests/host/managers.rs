@@ -92,11 +92,10 @@ async fn assert_swap_and_crash_recovery(host: &TestHost, manager: &ExternalManag
 }
 
 #[tokio::test]
+#[ignore = "needs PM2: cargo xtask test --real"]
 async fn pm2_database_is_swapped_and_restarted() {
-    let Some(program) = std::env::var_os(PM2_ENV) else {
-        println!("skipped: needs pm2, which `cargo xtask setup` installs where there is npm");
-        return;
-    };
+    let program = std::env::var_os(PM2_ENV)
+        .expect("this test needs PM2, which `cargo xtask test --real` installs");
     let host = TestHost::new(&Recipe::healthy("1.0.0"));
     let home = host.root.path().join("pm2");
     let pm2 = || {
@@ -171,6 +170,7 @@ fn child_of(pid: u32) -> Option<u32> {
 }
 
 #[tokio::test]
+#[ignore = "needs root and systemd: cargo xtask test --real"]
 async fn systemd_database_is_swapped_and_restarted() {
     // Boot systemd in new namespaces, with a minimal target unit.
     let directory = tempfile::tempdir().unwrap();
@@ -188,10 +188,7 @@ async fn systemd_database_is_swapped_and_restarted() {
         .env("DIRECTORY", directory.path())
         .stdout(std::process::Stdio::null())
         .stderr(std::process::Stdio::null());
-    let Ok(mut unshare_process) = unshare.spawn() else {
-        println!("skipped: needs unshare");
-        return;
-    };
+    let mut unshare_process = unshare.spawn().expect("this test needs unshare");
     let unshare_pid = unshare_process.id();
     let run_in_namespace = |args: &[&str]| {
         let init = child_of(unshare_pid)?;
@@ -203,7 +200,6 @@ async fn systemd_database_is_swapped_and_restarted() {
         command.env("TMPDIR", directory.path());
         command.output().ok()
     };
-    // Wait for systemd, and skip the test if it cannot start on this machine.
     let is_up = || {
         let output = run_in_namespace(&["systemctl", "is-active", "tested.target"]);
         output.is_some_and(|output| output.status.success())
@@ -212,9 +208,9 @@ async fn systemd_database_is_swapped_and_restarted() {
     while !is_up() {
         let has_exited = unshare_process.try_wait().unwrap().is_some();
         if has_exited || tokio::time::Instant::now() > deadline {
-            println!("skipped: needs root, systemd, and permission to mount");
             let _ = unshare_process.kill();
-            return;
+            let _ = unshare_process.wait();
+            panic!("systemd did not start; this test needs root, systemd and permission to mount");
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -291,15 +287,16 @@ async fn below_systemd() {
 /// The packaged unit must meet the `systemd-analyze security` threshold and contain no unknown
 /// keys.
 #[test]
+#[ignore = "needs systemd-analyze: cargo xtask test --real"]
 fn shipped_systemd_unit_is_valid_and_hardened() {
     let unit = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/systemd/aegis-updates.service");
     let mut analyze = Command::new("systemd-analyze");
     // Allows an exposure score of at most 2.8 out of 10.
     analyze.args(["security", "--offline=true", "--threshold=28"]);
-    let Ok(output) = analyze.arg(&unit).output() else {
-        println!("skipped: needs systemd-analyze");
-        return;
-    };
+    let output = analyze
+        .arg(&unit)
+        .output()
+        .expect("this test needs systemd-analyze");
     assert!(output.status.success(), "{output:?}");
     let verified = Command::new("systemd-analyze")
         .arg("verify")
@@ -314,6 +311,7 @@ fn shipped_systemd_unit_is_valid_and_hardened() {
 
 /// Validates the other files in `deploy/` with the programs that they configure.
 #[test]
+#[ignore = "needs HAProxy, nginx, Node.js and promtool: cargo xtask test --real"]
 fn shipped_configurations_are_valid() {
     let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy");
     let directory = tempfile::tempdir().unwrap();
@@ -348,10 +346,9 @@ fn shipped_configurations_are_valid() {
             vec!["check", "config", "--syntax-only", &prometheus],
         ),
     ] {
-        match Command::new(program).args(arguments).output() {
-            Ok(output) => assert!(output.status.success(), "{program}: {output:?}"),
-            Err(_) => println!("skipped: needs {program}"),
-        }
+        let output = Command::new(program).args(arguments).output();
+        let output = output.unwrap_or_else(|error| panic!("this test needs {program}: {error}"));
+        assert!(output.status.success(), "{program}: {output:?}");
     }
 }
 

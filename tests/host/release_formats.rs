@@ -14,6 +14,7 @@ use aegis_updates_host::binary::archive::select_binary;
 use aegis_updates_host::binary::{Client, FetchConfig, Limits, download_binary, published_digest};
 use aegis_updates_testbed::simulation::random::Random;
 use aegis_updates_testbed::support::origin::{Mode, Origin};
+use aegis_updates_testbed::support::prerequisites::require_program;
 use axum::Router;
 use axum::http::{HeaderMap, StatusCode};
 use axum::routing::get;
@@ -67,7 +68,11 @@ fn selected_digest(archive: &[u8]) -> Result<Digest, String> {
 }
 
 #[test]
+#[ignore = "needs xz, bzip2 and zstd: cargo xtask test --real"]
 fn every_archive_form_yields_the_binary_and_damage_never_panics() {
+    for program in ["xz", "bzip2", "zstd", "pzstd"] {
+        require_program(program);
+    }
     let mut random = Random::new(1);
     for form in TAR_FORMS {
         for compressor in COMPRESSORS {

@@ -152,17 +152,14 @@ async fn certificate_with_another_statement_version_is_explained() {
 }
 
 #[tokio::test]
+#[ignore = "needs python-tuf: cargo xtask test --real"]
 async fn plain_and_delegated_targets_are_explained() {
     let fixture = RepositoryFixture::new().await;
     fs::remove_dir_all(fixture.path("repository")).unwrap();
-    if run_python_tuf(
+    run_python_tuf(
         &[fixture.path("repository"), fixture.path("program")],
         "make-foreign",
-    )
-    .is_none()
-    {
-        return;
-    }
+    );
     let verified = fixture
         .read_at(&fixture.pinned("repository"), NOW)
         .await

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_host::binary::{Applied, Error, apply_binary, discard, prepare, prepared};
+use aegis_updates_testbed::support::prerequisites::require_root;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
 /// A temporary directory with an installed binary and a staged replacement.
@@ -47,21 +48,26 @@ impl SwapFixture {
 }
 
 #[tokio::test]
+async fn swap_preserves_mode() {
+    assert_swap_preserves_owner_and_mode(&SwapFixture::new()).await;
+}
+
+#[tokio::test]
+#[ignore = "needs root and extended attributes: cargo xtask test --real"]
 async fn swap_preserves_owner_mode_and_xattrs() {
+    require_root();
     let fixture = SwapFixture::new();
-    let has_xattr = setxattr(
-        &fixture.install_path,
-        "user.origin",
-        b"ops",
-        XattrFlags::empty(),
-    )
-    .is_ok();
-    let is_root = rustix::process::geteuid().is_root();
-    if is_root {
-        std::os::unix::fs::chown(&fixture.install_path, Some(1234), Some(4321)).unwrap();
-    } else {
-        println!("skipped in part: needs root to give a file to another user");
-    }
+    let path = &fixture.install_path;
+    setxattr(path, "user.origin", b"ops", XattrFlags::empty())
+        .expect("this test needs a file system with extended attributes");
+    std::os::unix::fs::chown(path, Some(1234), Some(4321)).unwrap();
+    assert_swap_preserves_owner_and_mode(&fixture).await;
+    let mut value = [0; 16];
+    let length = getxattr(path, "user.origin", &mut value).unwrap();
+    assert_eq!(&value[..length], b"ops");
+}
+
+async fn assert_swap_preserves_owner_and_mode(fixture: &SwapFixture) {
     // Changing the owner clears the setuid bit, so this checks that the mode is set after the
     // owner.
     fs::set_permissions(&fixture.install_path, Permissions::from_mode(0o4750)).unwrap();
@@ -82,13 +88,6 @@ async fn swap_preserves_owner_mode_and_xattrs() {
     assert_eq!(fs::read(&fixture.install_path).unwrap(), NEW);
     assert_eq!(after.mode(), before.mode());
     assert_eq!((after.uid(), after.gid()), (before.uid(), before.gid()));
-    if has_xattr {
-        let mut value = [0; 16];
-        let length = getxattr(&fixture.install_path, "user.origin", &mut value).unwrap();
-        assert_eq!(&value[..length], b"ops");
-    } else {
-        println!("skipped in part: this file system has no user attributes");
-    }
     assert!(!fixture.prepared_path().exists());
 }
 

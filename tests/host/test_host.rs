@@ -152,17 +152,16 @@ impl Drop for TestHost {
 pub struct TmpfsMount(PathBuf);
 
 impl TmpfsMount {
-    /// Mounts or remounts a tmpfs. If mounting is not permitted, prints a `skipped:` line and
-    /// returns `None`.
-    pub fn mount(path: &Path, options: &str) -> Option<Self> {
+    /// Mounts or remounts a tmpfs. Panics if mounting is not permitted.
+    pub fn mount(path: &Path, options: &str) -> Self {
         let mut mount = std::process::Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", options, "tmpfs"]);
-        let mounted = mount.arg(path).output();
-        if mounted.is_ok_and(|output| output.status.success()) {
-            return Some(Self(path.to_owned()));
-        }
-        println!("skipped: needs root and permission to mount");
-        None
+        let mounted = mount.arg(path).output().unwrap();
+        assert!(
+            mounted.status.success(),
+            "this test needs root and permission to mount: {mounted:?}"
+        );
+        Self(path.to_owned())
     }
 }
 

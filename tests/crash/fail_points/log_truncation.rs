@@ -21,9 +21,10 @@ const TRIES: usize = 5;
 async fn log_truncation_recovers_from_each_fail_point() {
     let mut tally = Tally::new("fail-points-truncate");
     let labels = selected_labels(|scenario| scenario == Scenario::Truncated);
-    if labels.is_empty() {
-        return println!("skipped: LABELS selects no fail point of this scenario");
-    }
+    assert!(
+        !labels.is_empty(),
+        "LABELS selects no fail point of this test"
+    );
     let mut cluster = control::cluster().await;
     for (label, _) in labels {
         let mut outcome = Err("never tried".to_owned());

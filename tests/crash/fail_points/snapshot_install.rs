@@ -25,9 +25,10 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(20);
 async fn snapshot_install_recovers_from_each_fail_point() {
     let mut tally = Tally::new("fail-points-image");
     let labels = selected_labels(|scenario| scenario == Scenario::Behind);
-    if labels.is_empty() {
-        return println!("skipped: LABELS selects no fail point of this scenario");
-    }
+    assert!(
+        !labels.is_empty(),
+        "LABELS selects no fail point of this test"
+    );
     let mut cluster = control::cluster().await;
     let leader = wait_for(WAIT_TIMEOUT, "a leader is elected", async || {
         cluster.leader().await.ok()

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::cluster::cleanup::{kill_processes_under, processes_under};
+use aegis_updates_testbed::support::prerequisites::{require_program, require_root};
 use aegis_updates_testbed::support::wait::wait_until;
 
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -26,24 +27,15 @@ pub struct Disks {
     mounted: Vec<(PathBuf, PathBuf)>,
 }
 
-/// Returns whether power cuts can be simulated here, and prints `skipped:` if not.
-pub fn can_cut_power() -> bool {
-    let is_root = rustix::process::geteuid().is_root();
-    let is_installed = |name: &str| {
-        let result = Command::new(name).arg("--version").output();
-        result.is_ok_and(|output| output.status.success())
-    };
-    if !is_root {
-        println!("skipped: needs root");
-    } else if !is_installed("python3")
-        || !is_installed("mount")
-        || !Path::new("/dev/loop-control").exists()
-    {
-        println!("skipped: needs python3, mount and loop devices");
-    } else {
-        return true;
-    }
-    false
+/// Panics unless this process can mount disk images and cut their power.
+pub fn require_loop_devices() {
+    require_root();
+    require_program("python3");
+    require_program("mount");
+    assert!(
+        Path::new("/dev/loop-control").exists(),
+        "this test needs loop devices"
+    );
 }
 
 impl Disks {

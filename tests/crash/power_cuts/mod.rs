@@ -28,7 +28,7 @@ use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use self::disks::{Disks, can_cut_power};
+use self::disks::{Disks, require_loop_devices};
 use crate::helpers::{host, leader};
 use crate::tally::Tally;
 
@@ -42,9 +42,7 @@ const END_STATUSES: [&str; 5] = ["Completed", "Failed", "RolledBack", "Cancelled
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "power cuts: minutes, and loop devices; run on demand with CUTS=n SEED=n"]
 async fn acknowledged_writes_survive_power_cuts() {
-    if !can_cut_power() {
-        return;
-    }
+    require_loop_devices();
     let env_number = |name: &str, default: u64| {
         let value = std::env::var(name).ok();
         value.and_then(|text| text.parse().ok()).unwrap_or(default)

@@ -4,10 +4,10 @@ pub mod haproxy;
 
 use std::time::Duration;
 
-use aegis_updates_testbed::haproxy::Haproxy;
 use aegis_updates_testbed::load::{Load, LoadConfig, WRITE_EVERY};
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT, run_cli_ok};
+use aegis_updates_testbed::support::prerequisites::require_program;
 use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 
@@ -18,10 +18,9 @@ const HOLD: Duration = Duration::from_secs(4);
 
 /// The fixed waits are an hour, so a roll can finish only on the balancers' acknowledgements.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs HAProxy: cargo xtask test --real"]
 async fn roll_waits_for_a_balancer_that_stalls_or_restarts_and_no_longer() {
-    if !Haproxy::is_installed() {
-        return println!("skipped: needs HAProxy");
-    }
+    require_program("haproxy");
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     let first = ShippedHaproxy::for_cluster(&cluster, "first").await;

@@ -31,8 +31,8 @@ const NO_BALANCER: [&str; 6] = [
     "abort",
 ];
 
-/// Returns an older and a newer etcd. If one is missing, reports the test as skipped.
-pub fn releases() -> Option<[Release; 2]> {
+/// Returns an older and a newer etcd. Panics if one is missing.
+pub fn releases() -> [Release; 2] {
     let release = |path: &Path| {
         let output = Command::new(path).arg("--version").output().ok()?;
         let text = String::from_utf8(output.stdout).ok()?;
@@ -40,10 +40,8 @@ pub fn releases() -> Option<[Release; 2]> {
     };
     let old = std::env::var_os("TESTED_OLD_ETCD").and_then(|path| release(path.as_ref()));
     let both = old.zip(release("/usr/bin/etcd".as_ref()));
-    if both.is_none() {
-        println!("skipped: needs the two versions of etcd that `cargo xtask test --real` installs");
-    }
-    both.map(Into::into)
+    both.expect("this test needs the two versions of etcd that `cargo xtask test --real` installs")
+        .into()
 }
 
 /// Three daemons, each with an etcd member under the built-in supervisor.

@@ -94,8 +94,9 @@ async fn wait_for_output(etcd: &EtcdCluster, command: &str, phrases: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs two versions of etcd: cargo xtask test --real"]
 async fn roll_updates_the_leader_last_with_one_leader_change_and_no_failed_write() {
-    let Some([old, new]) = releases() else { return };
+    let [old, new] = releases();
     let etcd = EtcdCluster::start(&old).await;
     let term = make_n2_leader(&etcd).await;
     let writer = Writer::start(&etcd.addresses);
@@ -115,8 +116,9 @@ async fn roll_updates_the_leader_last_with_one_leader_change_and_no_failed_write
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs two versions of etcd: cargo xtask test --real"]
 async fn member_that_cannot_rejoin_is_rolled_back_and_no_other_is_touched() {
-    let Some([old, new]) = releases() else { return };
+    let [old, new] = releases();
     let etcd = EtcdCluster::start(&old).await;
     make_n2_leader(&etcd).await;
     etcd.network.set(Fault::RejectsVersion(new.version.clone()));
@@ -137,8 +139,9 @@ async fn member_that_cannot_rejoin_is_rolled_back_and_no_other_is_touched() {
 /// The health probe is replaced by one that passes without a quorum, so that only `caught_up` can
 /// detect the partition and the lag.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs two versions of etcd: cargo xtask test --real"]
 async fn no_member_is_stopped_while_another_is_partitioned_lagging_or_down() {
-    let Some([old, new]) = releases() else { return };
+    let [old, new] = releases();
     let weak_health = PROFILE.replace(
         r#", condition = { pointer = "/leader", at_least = 1, if_missing = false }"#,
         "",
@@ -192,8 +195,9 @@ async fn no_member_is_stopped_while_another_is_partitioned_lagging_or_down() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs two versions of etcd: cargo xtask test --real"]
 async fn preview_warns_if_rejoin_cannot_be_checked() {
-    let Some([old, new]) = releases() else { return };
+    let [old, new] = releases();
     let (health_only, _) = PROFILE.split_once("# A binary that is older").unwrap();
     let etcd = EtcdCluster::start_with_profile(&old, health_only).await;
     let previewed = etcd.run_for(&["plan", "preview"], &new, &[]).await;
@@ -205,8 +209,9 @@ async fn preview_warns_if_rejoin_cannot_be_checked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs two versions of etcd: cargo xtask test --real"]
 async fn doctor_finds_a_wrong_probe_before_the_daemon_uses_it() {
-    let Some([old, _]) = releases() else { return };
+    let [old, _] = releases();
     let etcd = EtcdCluster::start(&old).await;
     let script = r#"mistake() { sed "$1" $CONFIG > edited.toml; says "FAIL database: .*$2" au doctor --config edited.toml; }
         mistake 's,kv/range,kv/rang,' 'status 404'
@@ -215,8 +220,9 @@ async fn doctor_finds_a_wrong_probe_before_the_daemon_uses_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs two versions of etcd: cargo xtask test --real"]
 async fn status_shows_that_the_next_member_is_unhealthy() {
-    let Some([old, new]) = releases() else { return };
+    let [old, new] = releases();
     let etcd = EtcdCluster::start(&old).await;
     make_n2_leader(&etcd).await;
     let frozen = etcd.pids()[2].unwrap();

@@ -34,8 +34,9 @@ pub fn issue(authority: &CertifiedIssuer<'_, KeyPair>, host: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs two versions of etcd: cargo xtask test --real"]
 async fn probes_work_with_the_ca_and_a_client_certificate_and_fail_without() {
-    let Some([_, new]) = releases() else { return };
+    let [_, new] = releases();
     let directory = tempfile::tempdir().unwrap();
     let [ca_file, identity] = ["ca.pem", "identity.pem"].map(|name| directory.path().join(name));
     let authority = authority();

@@ -29,7 +29,7 @@ async fn step_at(etcd: &EtcdCluster, unix_ms: u64) -> String {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement: `cargo xtask bench`"]
 async fn etcd_roll() {
-    let [old, new] = releases().unwrap();
+    let [old, new] = releases();
     let (mut rolled_us, mut scripted_us) = (Vec::new(), Vec::new());
     for _ in 0..env_number("N", 5) {
         let etcd = EtcdCluster::start(&old).await;

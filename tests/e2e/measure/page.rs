@@ -14,7 +14,7 @@ use crate::web_page::{create_token, roll};
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "screenshots for visual review: `cargo xtask measure page`"]
 async fn page() {
-    let browser = Browser::start().await.expect("chromedriver is installed");
+    let browser = Browser::start().await;
     let mut cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     let alice_token = create_token(&cluster, "alice", &["--role", "operator"]).await;

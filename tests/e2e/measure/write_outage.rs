@@ -91,7 +91,7 @@ async fn ours() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement: `cargo xtask bench`"]
 async fn etcd() {
-    let [_, release] = releases().unwrap();
+    let [_, release] = releases();
     let (_network, mut etcd) = unmanaged::start(&release).await;
     for (mode, signal) in SIGNALS {
         let mut samples = Vec::new();

@@ -46,9 +46,8 @@ struct NamespacedCluster {
 }
 
 impl NamespacedCluster {
-    /// Prints a skip message and returns `None` if network namespaces are unavailable.
-    async fn new() -> Option<Self> {
-        let net = Network::create(&NAMES)?;
+    async fn new() -> Self {
+        let net = Network::create(&NAMES);
         let installed = Recipe::healthy("1.0.0");
         let formed = Cluster::form_with_origin(net.own_address(), tools(), &installed, |host| {
             host.move_to(net.address(&host.name), net.enter(&host.name));
@@ -56,10 +55,10 @@ impl NamespacedCluster {
         });
         let formed = formed.await;
         let cluster = formed.unwrap_or_else(|error| panic!("the cluster did not form: {error}"));
-        Some(Self {
+        Self {
             test_cluster: FaultCluster::without_proxies(cluster),
             net,
-        })
+        }
     }
 }
 
@@ -86,6 +85,7 @@ fn round_for(number: u64) -> (Cut, Script) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root: cargo xtask test --real"]
 async fn cuts() {
     let numbers = match env_number("ROUNDS") {
         Some(count) => {
@@ -99,12 +99,9 @@ async fn cuts() {
     // Reuse the cluster for the next round, unless this one finds a violation.
     let mut reusable = None;
     for number in numbers {
-        let available = match reusable.take() {
-            Some(fixture) => Some(fixture),
+        let mut fixture = match reusable.take() {
+            Some(fixture) => fixture,
             None => NamespacedCluster::new().await,
-        };
-        let Some(mut fixture) = available else {
-            return;
         };
         let violations = run_and_check_round(&mut fixture, number, &mut tally).await;
         if violations.is_empty() {
@@ -112,7 +109,7 @@ async fn cuts() {
         } else {
             let directory = fixture.test_cluster.cluster.keep_directory().display();
             println!(
-                "  files kept in: {directory}\n  to reproduce: ROUNDS=1 FROM={number} cargo nextest run --test e2e namespaces::cuts --no-capture"
+                "  files kept in: {directory}\n  to reproduce: ROUNDS=1 FROM={number} cargo nextest run --test e2e namespaces::cuts --run-ignored all --no-capture"
             );
         }
         tally.violations.extend(violations);

@@ -6,8 +6,9 @@ use std::fs::{self, File, OpenOptions};
 use std::net::Ipv4Addr;
 use std::process::Command;
 
+use aegis_updates_testbed::support::prerequisites::{require_program, require_root};
 use rustix::fs::{FlockOperation, flock};
-use rustix::process::{Pid, Signal, geteuid, kill_process};
+use rustix::process::{Pid, Signal, kill_process};
 
 /// Maximum number of concurrent test networks on one machine.
 const NETS_MAX: u8 = 8;
@@ -34,29 +35,20 @@ pub struct Network {
 }
 
 impl Network {
-    /// Creates the network. Prints a skip message and returns `None` without root or the required
-    /// tools.
-    pub fn create(hosts: &[&str]) -> Option<Self> {
-        let is_installed = |tool: &str| Command::new(tool).arg("-V").output().is_ok();
-        if !(geteuid().is_root() && is_installed("ip") && is_installed("nsenter")) {
-            println!("skipped: needs root (network namespaces)");
-            return None;
-        }
+    /// Creates the network. Panics without root or the required tools.
+    pub fn create(hosts: &[&str]) -> Self {
+        require_root();
+        require_program("ip");
+        require_program("nsenter");
         let (number, lock) = lease_number();
         let net = Self {
             number,
             hosts: hosts.iter().map(|name| (*name).to_owned()).collect(),
             _lock: lock,
         };
-        match net.set_up() {
-            Ok(()) => Some(net),
-            // Root in a container may lack the required capability.
-            Err(why) if why.contains("not permitted") => {
-                println!("skipped: needs root (network namespaces)");
-                None
-            }
-            Err(why) => panic!("{why}"),
-        }
+        net.set_up()
+            .expect("this test needs permission to create network namespaces");
+        net
     }
 
     /// Returns the address at which the hosts reach this process.

@@ -13,10 +13,9 @@ use super::network::Network;
 const PORT: u16 = 9;
 
 #[tokio::test]
+#[ignore = "needs root: cargo xtask test --real"]
 async fn partition_drops_only_the_blocked_paths() {
-    let Some(net) = Network::create(&["a", "b", "c"]) else {
-        return;
-    };
+    let net = Network::create(&["a", "b", "c"]);
     assert_reachable(&net, "a", "b").await;
     net.block_direction("a", "b");
     assert!(is_dropped(&net, "a", "b").await);

@@ -39,9 +39,8 @@ struct Database {
 }
 
 impl Database {
-    /// Returns `None` if a prerequisite is missing.
-    async fn start(has_users: bool) -> Option<Self> {
-        let release = prebuilt_server(OLD)?;
+    async fn start(has_users: bool) -> Self {
+        let release = prebuilt_server(OLD);
         let (directory, port) = (TempDir::new().unwrap(), Port::lease().unwrap());
         // `adopt` rejects a binary that another process runs too.
         let binary = directory.path().join("aegis-server");
@@ -62,11 +61,11 @@ impl Database {
             .unwrap();
         let listens = async || TcpStream::connect(port.socket()).await.is_ok();
         wait_until(WAIT_TIMEOUT, "the database listens", listens).await;
-        Some(Self {
+        Self {
             _server: server,
             port,
             directory,
-        })
+        }
     }
 
     fn config(&self) -> PathBuf {
@@ -211,10 +210,9 @@ fn suggested_command(message: &str) -> &str {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
 async fn adopt_without_a_terminal_stores_the_environments_login_once() {
-    let Some(database) = Database::start(true).await else {
-        return;
-    };
+    let database = Database::start(true).await;
     assert!(database.adopt("").await.0);
     database.assert_login_is_stored(PASSWORD).await;
     let config = fs::read(database.config()).unwrap();
@@ -226,10 +224,9 @@ async fn adopt_without_a_terminal_stores_the_environments_login_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
 async fn outdated_environment_warns_and_doctors_advice_sets_the_login() {
-    let Some(database) = Database::start(true).await else {
-        return;
-    };
+    let database = Database::start(true).await;
     database.change_password().await;
     let (changed, messages) = database.adopt("--yes").await;
     assert!(
@@ -256,10 +253,9 @@ async fn outdated_environment_warns_and_doctors_advice_sets_the_login() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
 async fn declined_login_is_added_later_only_with_consent() {
-    let Some(database) = Database::start(true).await else {
-        return;
-    };
+    let database = Database::start(true).await;
     let dialogue = [("[Y/n] ", "n"), ("User name", "")];
     let screen = database
         .run_in_terminal(&database.adopt_command(), &dialogue)
@@ -280,10 +276,9 @@ async fn declined_login_is_added_later_only_with_consent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
 async fn changed_password_fails_doctor_until_its_advice_is_followed() {
-    let Some(database) = Database::start(true).await else {
-        return;
-    };
+    let database = Database::start(true).await;
     database
         .run_in_terminal(&database.adopt_command(), &[("[Y/n] ", "")])
         .await;
@@ -299,10 +294,9 @@ async fn changed_password_fails_doctor_until_its_advice_is_followed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
 async fn prepared_credentials_file_is_tested_and_never_overwritten() {
-    let Some(database) = Database::start(true).await else {
-        return;
-    };
+    let database = Database::start(true).await;
     let wrong = "admin\nSecret-mistyped\n";
     fs::write(database.credentials(), wrong).unwrap();
     assert!(database.adopt("--yes").await.1.contains("refused"));
@@ -319,10 +313,9 @@ async fn prepared_credentials_file_is_tested_and_never_overwritten() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
 async fn database_without_users_needs_no_login() {
-    let Some(database) = Database::start(false).await else {
-        return;
-    };
+    let database = Database::start(false).await;
     database
         .run_in_terminal(&database.adopt_command(), &[])
         .await;

@@ -30,6 +30,7 @@ use aegis_updates_testbed::load_balancer::LoadBalancer;
 use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
+use aegis_updates_testbed::support::prerequisites::{require_program, require_root};
 use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::timings::Timings;
 use serde_json::json;
@@ -73,20 +74,13 @@ pub fn server_path(version: &str) -> Option<PathBuf> {
     Some(root.join(version).join("bin/aegis-server"))
 }
 
-/// Returns the prebuilt server of this version. If a prerequisite is missing, panics in CI and
-/// otherwise returns `None`.
-pub fn prebuilt_server(version: &str) -> Option<Release> {
-    let path = server_path(version).filter(|_| rustix::process::geteuid().is_root());
-    let Some(path) = path.filter(|_| Haproxy::is_installed()) else {
-        let why = "needs root, HAProxy and the builds that `cargo xtask test --real` makes";
-        assert!(
-            std::env::var("NEXTEST_PROFILE").as_deref() != Ok("ci"),
-            "{why}"
-        );
-        println!("skipped: {why}");
-        return None;
-    };
-    Some(Release::from_file(version, &path).unwrap())
+/// Returns the prebuilt server of this version. Panics if a prerequisite is missing.
+pub fn prebuilt_server(version: &str) -> Release {
+    require_root();
+    require_program("haproxy");
+    let path = server_path(version)
+        .expect("this test needs the servers that `cargo xtask test --real` builds");
+    Release::from_file(version, &path).unwrap()
 }
 
 /// Creates the table, collection and metric, and writes 20 records per node and model. Returns
@@ -161,15 +155,14 @@ async fn assert_nothing_missing(nodes: &[Client], written: &AcknowledgedIds, pha
 }
 
 impl AegisCluster {
-    /// Starts three nodes on the old version, each with 20 records in these models. Returns `None`
-    /// if a prerequisite is missing.
-    async fn new(models: &[Model]) -> Option<Self> {
+    /// Starts three nodes on the old version, each with 20 records in these models.
+    async fn new(models: &[Model]) -> Self {
         Self::with_tools(stage::tools(Timings::DEMO), models).await
     }
 
     /// Like `new`, for daemons of another build.
-    async fn with_tools(tools: Tools, models: &[Model]) -> Option<Self> {
-        let (old, new) = (prebuilt_server(OLD)?, prebuilt_server(NEW)?);
+    async fn with_tools(tools: Tools, models: &[Model]) -> Self {
+        let (old, new) = (prebuilt_server(OLD), prebuilt_server(NEW));
         let cluster = Cluster::form_with_release(tools, &old).await.unwrap();
         stage::observe(&cluster).await;
         let nodes = cluster.databases().into_values();
@@ -187,13 +180,13 @@ impl AegisCluster {
         .await;
         let written = seed(&nodes, models).await;
         let new = cluster.publish_existing(&new).await.unwrap();
-        Some(Self {
+        Self {
             cluster,
             balancer,
             nodes,
             new,
             written,
-        })
+        }
     }
 
     /// Starts writing to these models through the balancer, with record IDs from `first_id`.

@@ -45,7 +45,7 @@ add_data_dir() {
 "#;
 
 async fn adopt_and_roll(start_nodes: &str) {
-    let (old, new) = (prebuilt_server(OLD).unwrap(), prebuilt_server(NEW).unwrap());
+    let (old, new) = (prebuilt_server(OLD), prebuilt_server(NEW));
     let host = Host::boot();
     let run = |script: &str| block_in_place(|| host.run(script));
     host.install_pm2();

@@ -111,7 +111,7 @@ fn start_traffic(first_id: u64) -> Traffic {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the package and three hosts: cargo xtask lab systemd --data"]
 async fn bad_releases_are_rolled_back_with_all_data() {
-    let (old, new) = (prebuilt_server(OLD).unwrap(), prebuilt_server(NEW).unwrap());
+    let (old, new) = (prebuilt_server(OLD), prebuilt_server(NEW));
     let directory = tempfile::tempdir().unwrap();
     let bad_release = |name: &str, code: &str| {
         // A rehearsal has no network interface, so these releases pass it.
@@ -150,7 +150,7 @@ async fn bad_releases_are_rolled_back_with_all_data() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the package and three hosts: cargo xtask lab systemd --data"]
 async fn roll_and_rollback() {
-    let (old, new) = (prebuilt_server(OLD).unwrap(), prebuilt_server(NEW).unwrap());
+    let (old, new) = (prebuilt_server(OLD), prebuilt_server(NEW));
     let directory = tempfile::tempdir().unwrap();
     let lab = &directory.path().join("lab");
     // systemd keeps the data of such a service below a directory that only root may enter.

@@ -22,7 +22,7 @@ const PREVIEW_FLAGS: [&str; 4] = ["--nodes", "n1", "--verify-deadline", "10m"];
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark: cargo xtask measure rehearsal"]
 async fn measure() {
-    let aegis = AegisCluster::new(&[]).await.unwrap();
+    let aegis = AegisCluster::new(&[]).await;
     let host = &aegis.cluster.hosts[0];
     println!("| Data | Rehearsal | Reference | Ratio | Peak extra disk | Daemon peak memory |");
     for megabytes in [100, 1000] {
@@ -88,7 +88,7 @@ async fn baseline_time(source: &Path, copy: &Path) -> Duration {
             .success()
     );
     for version in [NEW, OLD] {
-        let mut command = Command::new(prebuilt_server(version).unwrap().path);
+        let mut command = Command::new(prebuilt_server(version).path);
         command
             .args(["--port", &port.number.to_string(), "--data-dir"])
             .arg(copy);

@@ -24,9 +24,7 @@ use crate::quorum_loss::{StopMode, resume_daemons, stop_daemons, wait_for_ready_
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes over a minute; CI runs the variants with a login and with killed daemons"]
 async fn roll_and_rollback_lose_nothing() {
-    let Some(mut aegis) = AegisCluster::new(&SEEDED_MODELS).await else {
-        return;
-    };
+    let mut aegis = AegisCluster::new(&SEEDED_MODELS).await;
     let traffic = aegis.traffic(&ALL_MODELS, 1000);
     let (rolled, ()) = tokio::join!(
         aegis.roll(&[]),
@@ -48,9 +46,7 @@ async fn roll_and_rollback_lose_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes about a minute; CI interrupts the same operations in a rollback"]
 async fn roll_survives_an_interrupted_export_and_import() {
-    let Some(mut aegis) = AegisCluster::new(&SEEDED_MODELS).await else {
-        return;
-    };
+    let mut aegis = AegisCluster::new(&SEEDED_MODELS).await;
     add_secrets(&mut aegis).await;
     let traffic = aegis.traffic(&ALL_MODELS, 1000);
     let mut interrupter = Interrupter::new(&aegis.cluster);
@@ -69,9 +65,7 @@ async fn roll_survives_an_interrupted_export_and_import() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes about a minute"]
 async fn rollback_after_a_quorum_loss_needs_no_operator() {
-    let Some(mut aegis) = AegisCluster::new(&SEEDED_MODELS).await else {
-        return;
-    };
+    let mut aegis = AegisCluster::new(&SEEDED_MODELS).await;
     let traffic = aegis.traffic(&ALL_MODELS, 1000);
     assert_output(&aegis.roll(&["--detach"]).await, 0, &[]);
     let updated = wait_for(WAIT_TIMEOUT * 2, "a node is updated", async || {
@@ -114,10 +108,9 @@ async fn versions(aegis: &AegisCluster) -> Vec<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
 async fn roll_and_rollback_lose_nothing_if_daemons_are_killed() {
-    let Some(mut aegis) = AegisCluster::new(&SEEDED_MODELS).await else {
-        return;
-    };
+    let mut aegis = AegisCluster::new(&SEEDED_MODELS).await;
     add_secrets(&mut aegis).await;
     let traffic = aegis.traffic(&ALL_MODELS, 1000);
     assert_output(&aegis.roll(&["--detach"]).await, 0, &[]);
@@ -170,10 +163,9 @@ async fn roll_and_rollback_lose_nothing_if_daemons_are_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
 async fn stored_writes_survive_a_release_that_crashes() {
-    let Some(mut aegis) = AegisCluster::new(&[Model::Documents, Model::Vault]).await else {
-        return;
-    };
+    let mut aegis = AegisCluster::new(&[Model::Documents, Model::Vault]).await;
     let recipe = Recipe::faulty(NEW, "crash-at-start");
     aegis.new = aegis.cluster.publish(&recipe, "crashing").await.unwrap();
     let traffic = aegis.traffic(&ALL_MODELS, 1000);
@@ -186,10 +178,9 @@ async fn stored_writes_survive_a_release_that_crashes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
 async fn cluster_with_users_is_checked_and_needs_no_listener() {
-    let Some(mut aegis) = AegisCluster::new(&[Model::Keys, Model::Documents]).await else {
-        return;
-    };
+    let mut aegis = AegisCluster::new(&[Model::Keys, Model::Documents]).await;
     // Enable authentication by restarting the databases with an administrator account.
     let (user, password) = ("admin", "Correct-Horse-9-Battery");
     let credentials = aegis.cluster.directory().join("credentials");

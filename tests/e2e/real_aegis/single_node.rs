@@ -33,10 +33,9 @@ const PRECIOUS: &str = "precious";
 const UNCLAIMED_FILE: &str = "future-model.bin";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
 async fn plans_keep_what_can_be_exported_and_report_the_rest() {
-    let (Some(old), Some(new)) = (prebuilt_server(OLD), prebuilt_server(NEW)) else {
-        return;
-    };
+    let (old, new) = (prebuilt_server(OLD), prebuilt_server(NEW));
     let mut node = Node::start(&old).await;
     // Keys and the graph get records of another shape, which `Client::read` would reject.
     let models = [

@@ -28,9 +28,7 @@ impl UpgradedCluster {
         let install_dir = TempDir::new().unwrap();
         let mut tools = stage::tools(Timings::DEMO);
         tools.updater = Build::Released.install(install_dir.path());
-        let mut aegis = AegisCluster::with_tools(tools, &[Model::Keys, Model::Documents])
-            .await
-            .expect("the prerequisites are met");
+        let mut aegis = AegisCluster::with_tools(tools, &[Model::Keys, Model::Documents]).await;
         write(&mut aegis, &[Model::Sql, Model::Keys], 1000).await;
         assert_output(&aegis.roll(flags).await, 0, &[]);
         aegis.assert_nothing_missing("after the roll").await;

@@ -6,9 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use aegis_updates_testbed::support::strace;
+use aegis_updates_testbed::support::prerequisites::{require_program, require_root};
 use aegis_updates_testbed::support::strace::Strace;
-use rustix::process::geteuid;
 use tokio::time::sleep;
 
 use super::fault_cluster::FaultCluster;
@@ -26,13 +25,13 @@ const JUMPS: [&str; 5] = ["+3600", "-3600", "+315360000", "-315360000", "+0"];
 const JUMP_INTERVAL: Duration = Duration::from_millis(2_000);
 pub const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";
 
-/// Returns the tool or privilege that the fault needs and this machine lacks, if any.
-pub fn missing_requirement(fault: FaultKind) -> Option<&'static str> {
+/// Panics if this machine lacks the tool or privilege that the fault needs.
+pub fn require_prerequisites(fault: FaultKind) {
     match fault {
-        FaultKind::Stall if !strace::is_available() => Some("strace"),
-        FaultKind::ReadOnly if !geteuid().is_root() => Some("root"),
-        FaultKind::Clock if !Path::new(FAKETIME).exists() => Some("libfaketime"),
-        _ => None,
+        FaultKind::Stall => require_program("strace"),
+        FaultKind::ReadOnly => require_root(),
+        FaultKind::Clock => assert!(Path::new(FAKETIME).exists(), "this test needs libfaketime"),
+        _ => {}
     }
 }
 
@@ -44,9 +43,7 @@ pub async fn stall_syncs(test_cluster: &FaultCluster, name: &str) {
     };
     let log = host.directory.join("stall");
     let arguments = ["-e", "trace=fsync,fdatasync", "-e", SYNC_DELAY_OPTION];
-    let Some(strace) = Strace::attach(pid, &arguments, &log).await else {
-        return;
-    };
+    let strace = Strace::attach(pid, &arguments, &log).await;
     sleep(STALL_TIME).await;
     strace.detach().await;
 }

@@ -7,6 +7,7 @@
 //! its file.
 //!
 //! `ROUNDS=n FROM=number` runs `n` rounds from that number. By default, two dissimilar rounds run.
+//! Other rounds may need root, HAProxy, strace or libfaketime.
 
 mod approvals;
 mod background;
@@ -28,8 +29,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use aegis_updates_core::plans::progress::Step;
-use aegis_updates_testbed::haproxy::Haproxy;
 use aegis_updates_testbed::rules;
+use aegis_updates_testbed::support::prerequisites::require_program;
 use aegis_updates_testbed::trace::Trace;
 use script::{FAULT_KINDS, FAULTY_RELEASES, FaultKind, ReleaseKind, Script};
 use tokio::time::Instant;
@@ -57,23 +58,19 @@ async fn rounds() {
         }
         None => DEFAULT_ROUNDS.to_vec(),
     };
-    let has_haproxy = Haproxy::is_installed();
+    for script in seeds.iter().copied().map(Script::from_seed) {
+        host_faults::require_prerequisites(script.fault);
+        if script.haproxy {
+            require_program("haproxy");
+        }
+    }
     let mut tally = Tally::default();
     let started_at = Instant::now();
     // The previous round's cluster, if it can be reused, and whether it ran behind HAProxy.
     let mut reusable: Option<(FaultCluster, bool)> = None;
     for seed in seeds {
-        let mut script = Script::from_seed(seed);
+        let script = Script::from_seed(seed);
         println!("{script}");
-        if let Some(tool) = host_faults::missing_requirement(script.fault) {
-            println!("  round not run: needs {tool}");
-            *tally.faults.entry("left_out").or_default() += 1;
-            continue;
-        }
-        if script.haproxy && !has_haproxy {
-            println!("  using the built-in test balancer, HAProxy skipped: needs haproxy");
-            script.haproxy = false;
-        }
         // Daemons that HAProxy has polled warn when it is gone, so a round without it needs a new
         // cluster.
         let mut test_cluster =
@@ -191,8 +188,7 @@ pub fn env_number(variable: &str) -> Option<u64> {
 struct Tally {
     runs: usize,
     violations: Vec<String>,
-    /// The number of rounds per injected fault. `left_out` counts rounds that this machine cannot
-    /// run, and `not_reached` those in which no fault was injected.
+    /// The number of rounds per injected fault. `not_reached` counts the rounds without one.
     faults: BTreeMap<&'static str, usize>,
     /// The number of occurrences of each release kind, optional feature and final plan status.
     covered: BTreeMap<String, usize>,
@@ -201,18 +197,16 @@ struct Tally {
 }
 
 impl Tally {
-    /// Returns the faults that this machine supports but that were injected too rarely. Empty for a
-    /// short run.
+    /// Returns the faults that were injected too rarely. Empty for a short run.
     fn undertested_faults(&self) -> Vec<&'static str> {
         if self.runs < FULL_COVERAGE_ROUNDS {
             return Vec::new();
         }
         println!("at least: every fault {MIN_INJECTIONS} times");
         let injections = |fault: &FaultKind| self.faults.get(fault.name()).copied().unwrap_or(0);
-        let undertested = FAULT_KINDS.iter().filter(|fault| {
-            host_faults::missing_requirement(**fault).is_none()
-                && injections(fault) < MIN_INJECTIONS
-        });
+        let undertested = FAULT_KINDS
+            .iter()
+            .filter(|fault| injections(fault) < MIN_INJECTIONS);
         undertested.map(|fault| fault.name()).collect()
     }
 

@@ -42,10 +42,9 @@ const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_co
                       unsupported_method,ignored_auth";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs schemathesis: cargo xtask test --real"]
 async fn schema_as_an_administrator() {
-    let Some(monitor) = run(Role::Admin, "examples,coverage,fuzzing,stateful", 8).await else {
-        return;
-    };
+    let monitor = run(Role::Admin, "examples,coverage,fuzzing,stateful", 8).await;
     assert!(monitor.status_count(201) > 0 && monitor.status_count(422) > 0);
     assert!(
         monitor.change_count() > 0,
@@ -55,10 +54,9 @@ async fn schema_as_an_administrator() {
 
 /// Every write by a viewer must be rejected and leave the state unchanged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs schemathesis: cargo xtask test --real"]
 async fn schema_as_a_viewer() {
-    let Some(monitor) = run(Role::Viewer, "coverage,fuzzing", 4).await else {
-        return;
-    };
+    let monitor = run(Role::Viewer, "coverage,fuzzing", 4).await;
     assert!(
         monitor.status_count(403) >= 100,
         "statuses: {}",
@@ -68,16 +66,13 @@ async fn schema_as_a_viewer() {
 }
 
 /// Fuzzes a one-member cluster with a token of `role`. `phases` and `examples` are the values for
-/// schemathesis's `--phases` and `--max-examples`. Returns `None` if schemathesis is not installed.
-async fn run(role: Role, phases: &str, examples: u64) -> Option<Arc<Monitor>> {
+/// schemathesis's `--phases` and `--max-examples`. Panics if schemathesis is not installed.
+async fn run(role: Role, phases: &str, examples: u64) -> Arc<Monitor> {
     let python = std::env::var_os(PYTHON_VARIABLE).map(PathBuf::from);
     let program = python.map(|python| python.with_file_name("schemathesis"));
-    let Some(program) = program.filter(|program| program.exists()) else {
-        println!(
-            "skipped: needs schemathesis, which `cargo xtask setup` installs where there is Python"
-        );
-        return None;
-    };
+    let program = program
+        .filter(|program| program.exists())
+        .expect("this test needs schemathesis, which `cargo xtask test --real` installs");
     // Create a token and a plan, so that requests have existing objects to refer to. `ME` is the
     // local member.
     let rig = Rig::with_nodes(1).await;
@@ -126,7 +121,7 @@ async fn run(role: Role, phases: &str, examples: u64) -> Option<Arc<Monitor>> {
         "statuses: {}",
         monitor.statuses()
     );
-    Some(monitor)
+    monitor
 }
 
 /// Serves the API behind the monitor, with a rate limit that is never reached. Returns the address.

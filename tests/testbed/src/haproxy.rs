@@ -6,7 +6,6 @@ pub mod process;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::SocketAddr;
-use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -40,15 +39,6 @@ struct ServerStates {
 }
 
 impl Haproxy {
-    pub fn is_installed() -> bool {
-        let mut command = std::process::Command::new("haproxy");
-        let version_check = command
-            .arg("-v")
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
-        version_check.status().is_ok_and(|status| status.success())
-    }
-
     /// Starts HAProxy in front of the cluster. It polls each daemon's agent-check port every
     /// `agent_interval`.
     pub fn start(cluster: &Cluster, agent_interval: Millis) -> Result<Self, Error> {

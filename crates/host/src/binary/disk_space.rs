@@ -100,12 +100,11 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs a file system that counts inodes: cargo xtask test --real"]
     fn inodes_are_checked_separately_from_bytes() {
         let directory = tempfile::tempdir().unwrap();
-        if free_space(directory.path()).unwrap().inodes == u64::MAX {
-            println!("skipped: this file system counts no inodes");
-            return;
-        }
+        let inodes = free_space(directory.path()).unwrap().inodes;
+        assert_ne!(inodes, u64::MAX, "this file system counts no inodes");
         let error = require_space(directory.path(), 1, u64::MAX).unwrap_err();
         assert!(matches!(error, Error::NoSpace(_)), "{error}");
     }

@@ -376,6 +376,7 @@ mod tests {
     /// systemd runs the daemon in its own mount namespace. If such a process were missed, `doctor`
     /// would report the daemon's own ports as taken.
     #[test]
+    #[ignore = "needs root: cargo xtask test --real"]
     fn lists_processes_in_other_mount_namespaces() {
         let mut unshare = std::process::Command::new("unshare");
         let mut child = unshare.args(["--mount", "sleep", "60"]).spawn().unwrap();
@@ -387,11 +388,11 @@ mod tests {
         let (started, is_listed) = (has_started(), processes().unwrap().contains(&pid));
         child.kill().unwrap();
         child.wait().unwrap();
-        if started {
-            assert!(is_listed)
-        } else {
-            println!("skipped: requires permission to create a mount namespace")
-        }
+        assert!(
+            started,
+            "this test needs permission to create a mount namespace"
+        );
+        assert!(is_listed);
     }
 
     #[test]
@@ -458,21 +459,24 @@ mod tests {
 
     #[test]
     fn own_connections_are_not_counted() {
-        for (listen, connect) in [
-            ("127.0.0.1:0", "127.0.0.1"),
-            ("[::]:0", "127.0.0.1"),
-            ("[::1]:0", "::1"),
-        ] {
-            let Ok(listener) = TcpListener::bind(listen) else {
-                // A machine without IPv6.
-                continue;
-            };
-            let port = listener.local_addr().unwrap().port();
-            let _client = TcpStream::connect((connect, port)).unwrap();
-            let (_served, _) = listener.accept().unwrap();
-            let count_excluding = |pids: &[u32]| connections(port, pids).unwrap().len();
-            let counts = (count_excluding(&[]), count_excluding(&[std::process::id()]));
-            assert_eq!(counts, (1, 0), "{listen}");
-        }
+        assert_own_connection_is_not_counted("127.0.0.1:0", "127.0.0.1");
+    }
+
+    #[test]
+    #[ignore = "needs IPv6: cargo xtask test --real"]
+    fn own_ipv6_connections_are_not_counted() {
+        assert_own_connection_is_not_counted("[::]:0", "127.0.0.1");
+        assert_own_connection_is_not_counted("[::1]:0", "::1");
+    }
+
+    fn assert_own_connection_is_not_counted(listen: &str, connect: &str) {
+        let listener = TcpListener::bind(listen)
+            .unwrap_or_else(|error| panic!("cannot listen on {listen}: {error}"));
+        let port = listener.local_addr().unwrap().port();
+        let _client = TcpStream::connect((connect, port)).unwrap();
+        let (_served, _) = listener.accept().unwrap();
+        let count_excluding = |pids: &[u32]| connections(port, pids).unwrap().len();
+        let counts = (count_excluding(&[]), count_excluding(&[std::process::id()]));
+        assert_eq!(counts, (1, 0), "{listen}");
     }
 }

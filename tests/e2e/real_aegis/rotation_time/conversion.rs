@@ -31,7 +31,7 @@ async fn documents_100000() {
 }
 
 async fn measure(count: usize) {
-    let aegis = AegisCluster::new(&[]).await.unwrap();
+    let aegis = AegisCluster::new(&[]).await;
     let (host, node) = (&aegis.cluster.hosts[0], &aegis.nodes[0]);
     let mut expected: BTreeMap<String, Value> = (0..count)
         .map(|id| (id.to_string(), json!(format!("value-{id:0>170}"))))

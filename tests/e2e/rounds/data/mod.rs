@@ -24,6 +24,8 @@ mod round;
 mod script;
 mod workload;
 
+use aegis_updates_testbed::support::prerequisites::require_firewall;
+
 pub use self::cli::mentioned_models;
 pub use self::script::pick;
 use self::script::{Mode, Script};
@@ -46,6 +48,7 @@ const GOOD: Batch = Batch {
 const CI_SEEDS: [u64; 3] = [1, 3, 36];
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, nft, HAProxy and aegis-server: cargo xtask test --real"]
 async fn fixed_seeds_do_no_harm() {
     run(RANDOM, CI_SEEDS.to_vec()).await;
 }
@@ -77,11 +80,10 @@ async fn isolated_round() {
 }
 
 async fn run(batch: Batch, seeds: Vec<u64>) {
-    if prebuilt_server(OLD)
-        .and_then(|_| prebuilt_server(NEW))
-        .is_none()
-    {
-        return;
+    // Report a missing prerequisite once, instead of in every round.
+    require_firewall();
+    for version in [OLD, NEW] {
+        prebuilt_server(version);
     }
     batch::run(batch, seeds).await;
 }

@@ -9,6 +9,7 @@ pub mod http;
 pub mod node;
 pub mod origin;
 pub mod ports;
+pub mod prerequisites;
 pub mod release;
 pub mod strace;
 pub mod wait;

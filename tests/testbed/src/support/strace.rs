@@ -17,25 +17,10 @@ pub struct Strace {
     log: PathBuf,
 }
 
-/// Returns whether `strace` is installed and permitted. If not, prints a line starting with
-/// `skipped:` to report that the test did not run.
-pub fn is_available() -> bool {
-    let result = std::process::Command::new("strace")
-        .args(["-o", "/dev/null", "true"])
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .status();
-    let available = result.is_ok_and(|status| status.success());
-    if !available {
-        println!("skipped: needs strace");
-    }
-    available
-}
-
 impl Strace {
-    /// Attaches to `pid`, following its threads and children. Returns `None` if tracing is not
+    /// Attaches to `pid`, following its threads and children. Panics if tracing is not
     /// permitted.
-    pub async fn attach(pid: u32, arguments: &[&str], log: &Path) -> Option<Self> {
+    pub async fn attach(pid: u32, arguments: &[&str], log: &Path) -> Self {
         let stderr_path = log.with_extension("words");
         let stderr = fs::File::create(&stderr_path).unwrap();
         let mut child = Command::new("strace")
@@ -47,7 +32,7 @@ impl Strace {
             .stderr(stderr)
             .kill_on_drop(true)
             .spawn()
-            .unwrap();
+            .expect("this test needs strace");
         // `strace` either reports on stderr that it has attached, or exits.
         let attached = wait_for(ATTACH_TIMEOUT, "strace is attached", async || {
             if fs::read_to_string(&stderr_path)
@@ -58,18 +43,14 @@ impl Strace {
             }
             child.try_wait().unwrap().map(|_| false)
         });
-        if attached.await {
-            Some(Self {
-                child,
-                log: log.to_owned(),
-            })
-        } else {
-            // `xtask/src/counts.rs` matches "leave to" (permission) to allow this skip in CI.
-            println!(
-                "skipped: needs leave to trace: {}",
-                fs::read_to_string(&stderr_path).unwrap()
-            );
-            None
+        assert!(
+            attached.await,
+            "strace cannot attach to process {pid}: {}",
+            fs::read_to_string(&stderr_path).unwrap()
+        );
+        Self {
+            child,
+            log: log.to_owned(),
         }
     }
 

@@ -23,11 +23,13 @@ const ISOLATED_VAR: &str = "LISTENER_TEST_IS_ISOLATED";
 type Applied = Arc<Mutex<Vec<(u64, u64)>>>;
 
 #[test]
+#[ignore = "needs root and nft: cargo xtask test --real"]
 fn replicated_writes_are_applied_once_and_in_order() {
     isolate(cycle_listener());
 }
 
 #[test]
+#[ignore = "needs root and nft: cargo xtask test --real"]
 fn ended_redirect_does_not_break_a_later_connection() {
     isolate(async {
         // The address that the database listens on, and the one that its peer connects to.
@@ -44,6 +46,7 @@ fn ended_redirect_does_not_break_a_later_connection() {
 }
 
 #[test]
+#[ignore = "needs root and nft: cargo xtask test --real"]
 fn last_response_survives_packet_loss() {
     isolate(async {
         let address = IpAddr::from(Ipv4Addr::LOCALHOST);
@@ -80,11 +83,12 @@ fn isolate(body: impl Future<Output = ()>) {
     let probe = Command::new("unshare")
         .args(["--net", "nft", "list", "ruleset"])
         .output();
-    if !probe.is_ok_and(|output| output.status.success()) {
-        return println!("skipped: needs root and nft");
-    }
+    assert!(
+        probe.is_ok_and(|output| output.status.success()),
+        "this test needs root and nft"
+    );
     // In a new network namespace, no firewall keeps connection tracking on.
-    let status = Command::new("unshare")
+    let output = Command::new("unshare")
         .args([
             "--net",
             "sh",
@@ -94,9 +98,16 @@ fn isolate(body: impl Future<Output = ()>) {
         ])
         .arg(std::env::current_exe().unwrap())
         .args(["--exact", std::thread::current().name().unwrap()])
+        .arg("--include-ignored")
         .env(ISOLATED_VAR, "1")
-        .status();
-    assert!(status.unwrap().success());
+        .output()
+        .unwrap();
+    let [stdout, stderr] =
+        [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
+    assert!(
+        output.status.success() && stdout.contains("1 passed"),
+        "{stdout}{stderr}"
+    );
 }
 
 /// Runs one listener from start to end, and `work` while its rules are in place.
