@@ -28,16 +28,17 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Starts a browser, or returns `None` if chromedriver is not installed. The browser resolves
-    /// `*.example` to 127.0.0.1.
-    pub async fn start() -> Option<Self> {
+    /// Starts a browser that resolves `*.example` to 127.0.0.1.
+    pub async fn start() -> Self {
         let (port, files) = (lease(), TempDir::new().unwrap());
         let mut command = Command::new("chromedriver");
         command.arg(format!("--port={}", port.number));
         command.env("TMPDIR", files.path()).process_group(0);
         command.stdout(Stdio::null()).stderr(Stdio::null());
         let mut browser = Self {
-            driver: command.spawn().ok()?,
+            driver: command
+                .spawn()
+                .expect("this test needs chromedriver and chromium"),
             port,
             session: String::new(),
             _files: files,
@@ -60,7 +61,7 @@ impl Browser {
         let response = wait_for(BROWSER_TIMEOUT, "a browser opens", open_session).await;
         let session = response["sessionId"].as_str();
         browser.session = session.unwrap_or_else(|| panic!("{response}")).to_owned();
-        Some(browser)
+        browser
     }
 
     async fn post(&self, path: &str, body: &Value) -> Result<Value, String> {
