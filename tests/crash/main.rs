@@ -21,11 +21,8 @@ mod syscalls;
 
 mod power_cuts;
 
-#[cfg(feature = "testing")]
 mod fail_points;
 
-#[cfg(feature = "testing")]
 mod corrupt_files;
 
-#[cfg(feature = "testing")]
 mod member_disk;

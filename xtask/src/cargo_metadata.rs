@@ -7,13 +7,6 @@ use serde_json::Value;
 
 use crate::shell::{Failure, capture_stdout, cargo, error_at};
 
-/// A crate's unpacked source.
-#[derive(Debug, PartialEq)]
-pub struct Crate {
-    pub version: String,
-    pub directory: PathBuf,
-}
-
 /// The output of `cargo metadata`.
 pub struct Metadata(Value);
 
@@ -37,7 +30,7 @@ impl Metadata {
 
     /// Locates `librocksdb-sys`. Fails if it has a feature enabled that the cached build does not
     /// support.
-    pub fn librocksdb_sys(&self) -> Result<Crate, Failure> {
+    pub fn librocksdb_sys(&self) -> Result<PathBuf, Failure> {
         let name = "librocksdb-sys";
         let package = elements(&self.0, "/packages")
             .find(|package| package.get("name").is_some_and(|value| value == name))
@@ -55,16 +48,13 @@ impl Metadata {
             .find(|feature| !SUPPORTED_FEATURES.contains(feature))
         {
             return Err(Failure(format!(
-                "{name} has feature {feature}, which xtask/src/rocksdb/mod.rs does not build: \
+                "{name} has feature {feature}, which raft/rocksdb-build does not build: \
                  add its define and sources there"
             )));
         }
         let mut directory = PathBuf::from(text(package, "manifest_path")?);
         directory.pop();
-        Ok(Crate {
-            version: text(package, "version")?.to_owned(),
-            directory,
-        })
+        Ok(directory)
     }
 }
 
@@ -104,10 +94,7 @@ mod tests {
 
     #[test]
     fn crate_directory_comes_from_manifest_path() {
-        let expected = Crate {
-            version: "0.19.0+11.8.1".into(),
-            directory: "/r/lib".into(),
-        };
+        let expected = PathBuf::from("/r/lib");
         let metadata = metadata(&["bindgen-runtime", "static"]);
         assert_eq!(metadata.librocksdb_sys().unwrap(), expected);
         assert_eq!(

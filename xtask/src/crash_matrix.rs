@@ -2,7 +2,8 @@
 //! and prints a table of the outcomes. `tests/e2e/crash_matrix.rs` defines the combinations (cells)
 //! and their expected outcomes.
 
-use crate::setup::{self, FEATURES};
+use crate::executables::ignored_tests;
+use crate::setup;
 use crate::shell::{Failure, run};
 
 pub const TEST: &str = "crash_matrix::every_cell";
@@ -14,16 +15,5 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         )));
     }
     let build_env = setup::test_env()?;
-    run(build_env
-        .cargo()
-        .args(["build", "--workspace", "--bins", "--examples"])
-        .args(FEATURES))?;
-    // Use `cargo test`, which prints rows as they finish. Nextest would time out a test that runs
-    // this long.
-    run(build_env
-        .cargo()
-        .args(["test", "--workspace", "--test", "e2e"])
-        .args(FEATURES)
-        .args(["--", "--ignored", "--exact", TEST])
-        .arg("--nocapture"))
+    run(ignored_tests(&build_env, "e2e")?.args(["--exact", TEST]))
 }

@@ -18,7 +18,7 @@ const PACKAGES: [(&str, &str); 5] = [
 
 /// Installs the missing packages, and returns their parent directory.
 pub fn ensure_installed() -> Result<PathBuf, Failure> {
-    let directory = crate::rocksdb::cache_home()?.join("aegis-updates/field");
+    let directory = aegis_updates_rocksdb_build::cache_home()?.join("aegis-updates/field");
     for (package, version) in PACKAGES {
         let prefix = directory.join(format!("{package}-{version}"));
         if !prefix.join("bin").join(package).is_file() {

@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use crate::packages;
-use crate::setup::{self, FEATURES};
+use crate::setup;
 use crate::shell::{Failure, format_command, log, run};
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
@@ -26,8 +26,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         .cargo()
         .args(["build", "--workspace", "--profile", profile])
         .args(["--bin", "aegis-updates", "--bin", "aegis-updates-demo"])
-        .args(["--example", "reference-node"])
-        .args(FEATURES))?;
+        .args(["--example", "reference-node"]))?;
     let build_dir = build_env.target_directory().join(directory);
     let mut demo = Command::new(build_dir.join("aegis-updates-demo"));
     demo.arg("--updater")

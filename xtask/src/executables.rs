@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::setup::{BuildEnv, FEATURES};
-use crate::shell::{Failure, error_at, run};
+use crate::setup::BuildEnv;
+use crate::shell::{Failure, capture_stdout, run};
 
 /// How a test binary is compiled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,38 +50,45 @@ impl Build {
     }
 }
 
-/// Builds the test binary `name` if necessary, and returns its path.
+/// Builds every test, with the binaries and examples that the tests start.
+pub fn build_tests(build_env: &BuildEnv) -> Result<(), Failure> {
+    run(build_env.test_cargo().args(["test", "--no-run"]))
+}
+
+/// Builds the test binary `name` and the programs that it starts, and returns its path.
 pub fn build_test(build_env: &BuildEnv, name: &str, mode: Build) -> Result<PathBuf, Failure> {
-    // Tests spawn the binaries and examples, but `cargo test` builds examples only as test
-    // harnesses.
-    let mut build_binaries = build_env.cargo();
-    build_binaries.args(["build", "--workspace", "--bins", "--examples"]);
-    let mut build = build_env.cargo();
-    build
-        .args(["test", "--workspace", "--no-run"])
-        .args(["--message-format", "json-render-diagnostics"]);
-    match mode {
-        Build::Dev => build.arg("--all-targets"),
-        Build::Optimized => {
-            build_binaries.arg("--release");
-            build.args(["--release", "--test", name])
-        }
+    let mut build = match mode {
+        Build::Dev => build_env.test_cargo(),
+        Build::Optimized => build_env.cargo(),
     };
-    for command in [&mut build_binaries, &mut build] {
-        command.args(FEATURES).args(mode.settings());
-    }
-    run(&mut build_binaries)?;
+    build
+        .args(["build", "--examples", "--test", name])
+        .args(["--message-format", "json-render-diagnostics"])
+        .args((mode == Build::Optimized).then_some("--release"))
+        .args(mode.settings());
     build_and_locate(&mut build, name)
+}
+
+/// Returns a command that runs the ignored tests in the binary `name`, one at a time. The caller
+/// adds the filter.
+pub fn ignored_tests(build_env: &BuildEnv, name: &str) -> Result<Command, Failure> {
+    let mut command = Command::new(build_test(build_env, name, Build::Dev)?);
+    build_env.set_env(&mut command);
+    command.current_dir(build_env.workspace()).args([
+        "--ignored",
+        "--nocapture",
+        "--test-threads=1",
+    ]);
+    Ok(command)
 }
 
 /// Builds the test binary `name` without openraft's debug assertions. They stop a member on a
 /// contradictory log that a packaged build would accept.
 pub fn build_without_raft_assertions(build_env: &BuildEnv, name: &str) -> Result<PathBuf, Failure> {
-    let mut build = build_env.cargo();
+    let mut build = build_env.test_cargo();
     build
         .args(["test", "--workspace", "--no-run", "--test", name])
         .args(["--message-format", "json-render-diagnostics"])
-        .args(FEATURES)
         .arg("--config=profile.dev.package.openraft.debug-assertions=false")
         .arg("--config=profile.dev.package.openraft.overflow-checks=false")
         // openraft checks the invariants of its state through this crate.
@@ -95,10 +102,10 @@ pub fn build_without_raft_assertions(build_env: &BuildEnv, name: &str) -> Result
 /// tokio is recompiled. It uses a separate target directory, because otherwise each build would
 /// invalidate the other.
 pub fn build_replay(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
-    let mut build = build_env.cargo();
+    let mut build = build_env.quick_cargo();
     build
         .args(["test", "--package", "aegis-updates", "--test", "cluster"])
-        .args(["--features", "testing,replay", "--no-run"])
+        .args(["--features", "replay", "--no-run"])
         .args(["--message-format", "json-render-diagnostics"])
         .arg("--target-dir")
         .arg(build_env.target_directory().join(REPLAY_DIR))
@@ -113,14 +120,9 @@ pub fn build_replay(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
 /// The replay build's directory below `target`.
 const REPLAY_DIR: &str = "replay";
 
-/// Runs a `cargo test --no-run` command and finds the binary `name` in its JSON output.
+/// Runs a build and finds the binary `name` in its JSON output.
 fn build_and_locate(build: &mut Command, name: &str) -> Result<PathBuf, Failure> {
-    let output = build.output().map_err(error_at("cargo test --no-run"))?;
-    if !output.status.success() {
-        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        return Err(Failure(stderr));
-    }
-    let text = String::from_utf8_lossy(&output.stdout);
+    let text = capture_stdout(build)?;
     let executable = text.lines().find_map(|line| parse_executable(line, name));
     executable.ok_or_else(|| Failure(format!("cargo built no test binary named {name}")))
 }

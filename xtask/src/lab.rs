@@ -12,8 +12,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::executables::ignored_tests;
 use crate::real_aegis::{NEW, OLD, ensure_server};
-use crate::setup::{self, BuildEnv, FEATURES};
+use crate::setup::{self, BuildEnv};
 use crate::shell::{Failure, error_at, log, run};
 use crate::{dist, packages, real_aegis};
 
@@ -61,7 +62,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
 }
 
 /// Returns the package that `PACKAGE` names, or builds one. Two builds cannot run at once.
-fn package_to_test(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
+pub fn package_to_test(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
     let Ok(path) = std::env::var("PACKAGE") else {
         return dist::package(build_env, "release");
     };
@@ -90,22 +91,17 @@ fn test_ansible_role() -> Result<(), Failure> {
 /// addresses, so they run one at a time.
 fn run_tests(filter: &str, manager: &str) -> Result<(), Failure> {
     let build_env = lab_env()?;
-    build_reference_node(&build_env)?;
-    run(build_env
-        .cargo()
+    run(ignored_tests(&build_env, "e2e")?
         .env("MANAGER", manager)
         .env("PACKAGE", package_to_test(&build_env)?)
         .env(real_aegis::ENV_VAR, real_aegis::ensure_servers(&build_env)?)
-        .args(["test", "--workspace", "--test", "e2e"])
-        .args(FEATURES)
-        .args(["--", "--ignored", "--nocapture", "--test-threads=1", filter]))
+        .arg(filter))
 }
 
 fn build_reference_node(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
     run(build_env
-        .cargo()
-        .args(["build", "--workspace", "--examples"])
-        .args(FEATURES))?;
+        .test_cargo()
+        .args(["build", "--workspace", "--examples"]))?;
     Ok(build_env
         .target_directory()
         .join("debug/examples/reference-node"))

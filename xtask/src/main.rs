@@ -25,14 +25,12 @@ mod suites;
 mod test;
 
 mod cargo_metadata;
-mod counts;
 mod databases;
 mod old_etcd;
 mod packages;
 mod pm2;
 mod promtool;
 mod python;
-mod rocksdb;
 mod shell;
 
 use std::process::ExitCode;
@@ -43,7 +41,7 @@ const USAGE: &str = "\
 usage: cargo xtask <command> [arguments]
 
 Build:
-  setup    Install build dependencies, build RocksDB once, and print the variables that use it
+  setup    Install the build dependencies, and build RocksDB once per machine
   demo     Roll out a release on three local daemons under traffic (see `demo --help`)
   dist     Build the Debian package, with the systemd unit and example configurations
 

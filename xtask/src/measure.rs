@@ -3,8 +3,9 @@
 //! Each benchmark is an ignored test, mostly in `tests/e2e/measure`. This module selects the
 //! test and passes the flags to it as environment variables.
 
+use crate::executables::ignored_tests;
 use crate::real_aegis;
-use crate::setup::{self, FEATURES};
+use crate::setup;
 use crate::shell::{Failure, run};
 
 const BENCHMARKS: &str = "  failover [--frozen] [--count N]
@@ -106,16 +107,9 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
                 .to_string(),
         ));
     }
-    run(build_env
-        .cargo()
-        .args(["build", "--workspace", "--bins", "--examples"])
-        .args(FEATURES))?;
     tests.iter().try_for_each(|(binary, test)| {
-        run(build_env
-            .cargo()
+        run(ignored_tests(&build_env, binary)?
             .envs(variables.clone())
-            .args(["test", "--test", binary])
-            .args(FEATURES)
-            .args(["--", "--ignored", "--exact", test, "--nocapture"]))
+            .args(["--exact", test]))
     })
 }

@@ -1,5 +1,5 @@
 //! Installs an older etcd from conda-forge into the user's cache directory. Tests update it to
-//! Debian's. If the installation fails, those tests are skipped.
+//! Debian's. If the installation fails, those tests fail.
 
 use std::path::PathBuf;
 
@@ -14,7 +14,7 @@ pub const ENV_VAR: &str = "TESTED_OLD_ETCD";
 /// Returns the path to the binary, installing it if necessary. If that fails, prints the reason and
 /// returns `None`.
 pub fn program() -> Option<PathBuf> {
-    let cache = crate::rocksdb::cache_home().ok()?;
+    let cache = aegis_updates_rocksdb_build::cache_home().ok()?;
     let directory = cache.join(format!("aegis-updates/etcd-{VERSION}"));
     let program = directory.join("bin/etcd");
     if program.is_file() {
@@ -24,7 +24,7 @@ pub fn program() -> Option<PathBuf> {
         Ok(()) => Some(program),
         Err(failure) => {
             log(format!(
-                "cannot install etcd {VERSION}, so its tests will be skipped: {failure}"
+                "cannot install etcd {VERSION}, so its tests will fail: {failure}"
             ));
             None
         }

@@ -2,7 +2,7 @@
 //! passwordless sudo.
 //!
 //! Without that permission, a missing build dependency is an error that shows the command to run,
-//! and tests that lack a tool report themselves as skipped. If nothing is missing, the machine is
+//! and tests that lack a tool fail. If nothing is missing, the machine is
 //! not changed. The services of new packages are neither started nor left enabled.
 
 use std::fs;
@@ -45,6 +45,7 @@ pub const REAL_LEVEL_TOOLS: &[Tool] = &[
     ("prometheus", "prometheus"),
     ("prometheus-alertmanager", "prometheus-alertmanager"),
     ("age", "age"),
+    ("shellcheck", "shellcheck"),
     ("chromedriver", "chromium-driver"),
     ("bzip2", "bzip2"),
     ("xz", "xz-utils"),

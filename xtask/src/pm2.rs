@@ -1,5 +1,5 @@
 //! Installs the PM2 process manager into the user's cache directory, for tests that run a database
-//! under it. If the installation fails, those tests are skipped.
+//! under it. If the installation fails, those tests fail.
 
 use std::fs;
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ pub const ENV_VAR: &str = "TESTED_PM2";
 /// Returns the path to PM2, installing it if necessary. If that fails, prints the reason and
 /// returns `None`.
 pub fn program() -> Option<PathBuf> {
-    let directory = crate::rocksdb::cache_home().ok()?;
+    let directory = aegis_updates_rocksdb_build::cache_home().ok()?;
     let directory = directory
         .join("aegis-updates")
         .join(format!("pm2-{VERSION}"));
@@ -36,7 +36,7 @@ pub fn program() -> Option<PathBuf> {
         Ok(()) => Some(program),
         Err(failure) => {
             log(format!(
-                "cannot install PM2, so its tests will be skipped: {failure}"
+                "cannot install PM2, so its tests will fail: {failure}"
             ));
             None
         }

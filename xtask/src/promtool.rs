@@ -15,7 +15,7 @@ pub fn program() -> Result<PathBuf, Failure> {
     if let Some(program) = std::env::var_os(ENV_VAR) {
         return Ok(program.into());
     }
-    let program = crate::rocksdb::cache_home()?.join("aegis-updates/promtool");
+    let program = aegis_updates_rocksdb_build::cache_home()?.join("aegis-updates/promtool");
     if !program.is_file() {
         let scratch = program.with_extension(std::process::id().to_string());
         let result = unpack(&scratch, &program);

@@ -3,7 +3,7 @@
 //!
 //! `tests/fuzz` runs the API fuzzer schemathesis against a live daemon, and python-tuf checks that
 //! our release repositories interoperate with another implementation of The Update Framework (TUF).
-//! `python.txt` pins the versions. If the installation fails, only those tests are skipped.
+//! `python.txt` pins the versions. If the installation fails, only those tests fail.
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -25,7 +25,7 @@ pub fn program() -> Option<PathBuf> {
     let pinned = fs::read_to_string(REQUIREMENTS_PATH).ok()?;
     let mut hasher = DefaultHasher::new();
     pinned.hash(&mut hasher);
-    let directory = crate::rocksdb::cache_home().ok()?;
+    let directory = aegis_updates_rocksdb_build::cache_home().ok()?;
     let directory = directory
         .join("aegis-updates")
         .join(format!("python-{:016x}", hasher.finish()));
@@ -37,7 +37,7 @@ pub fn program() -> Option<PathBuf> {
         Ok(()) => Some(program),
         Err(failure) => {
             log(format!(
-                "cannot install the Python packages, so their tests will be skipped: {failure}"
+                "cannot install the Python packages, so their tests will fail: {failure}"
             ));
             None
         }

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::executables::{Build, build_test};
-use crate::rocksdb::cache_home;
 use crate::setup::{self, BuildEnv};
 use crate::shell::{Failure, cargo, error_at, log, run, succeeds};
+use aegis_updates_rocksdb_build::cache_home;
 
 pub const OLD: &str = "0.2.6";
 pub const NEW: &str = "0.3.0";

@@ -6,8 +6,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
+use crate::executables::ignored_tests;
 use crate::real_aegis;
-use crate::setup::{self, BuildEnv, FEATURES};
+use crate::setup::{self, BuildEnv};
 use crate::shell::{Failure, capture_stdout, error_at, run};
 
 /// The commit of the release that wrote version 1 of the on-disk format.
@@ -15,14 +16,17 @@ const FORMAT_1: &str = "35a038b9";
 /// The commit of the release that supports only cluster version 1. Its daemons must work in one
 /// cluster with this build's.
 const VERSION_1: &str = "4e5226d1";
-/// The commit of the newest release. Its daemons must work in one cluster with this build's, and
-/// this build must be able to roll back what they rolled.
-const PREVIOUS: &str = "d02c4980";
+/// The commits of the releases that added cluster versions 2 and 3. This build must also be able to
+/// roll back what their daemons rolled.
+const VERSION_2: &str = "d02c4980";
+const VERSION_3: &str = "9b674a50";
 
 /// The live upgrade tests, as (commit, test binary, filter).
-pub const UPGRADES: [(&str, &str, &str); 4] = [
-    (PREVIOUS, "e2e", "real_aegis::upgrade::"),
-    (PREVIOUS, "e2e", "two_builds::"),
+pub const UPGRADES: [(&str, &str, &str); 6] = [
+    (VERSION_3, "e2e", "real_aegis::upgrade::"),
+    (VERSION_3, "e2e", "two_builds::"),
+    (VERSION_2, "e2e", "real_aegis::upgrade::"),
+    (VERSION_2, "e2e", "two_builds::"),
     (VERSION_1, "e2e", "two_builds::"),
     (FORMAT_1, "compat", "live_migration::"),
 ];
@@ -74,22 +78,16 @@ fn test_command(
     filter: &str,
 ) -> Result<Command, Failure> {
     let (commit, program) = build(build_env, commit)?;
-    run(build_env
-        .cargo()
-        .args(["build", "--workspace", "--bins", "--examples"])
-        .args(FEATURES))?;
-    let mut command = build_env.cargo();
+    let mut command = ignored_tests(build_env, binary)?;
     command
         .env("RELEASED_COMMIT", commit)
         .env("RELEASED_BUILD", program)
-        .args(["test", "--workspace", "--test", binary])
-        .args(FEATURES)
-        .args(["--", "--ignored", "--nocapture", "--test-threads=1", filter]);
+        .arg(filter);
     Ok(command)
 }
 
 /// Builds a commit once per target directory. Returns its short hash and its binary.
-fn build(build_env: &BuildEnv, commit: &str) -> Result<(String, PathBuf), Failure> {
+pub fn build(build_env: &BuildEnv, commit: &str) -> Result<(String, PathBuf), Failure> {
     let git = || {
         let mut git = Command::new("git");
         git.current_dir(build_env.workspace());
@@ -119,8 +117,10 @@ fn build(build_env: &BuildEnv, commit: &str) -> Result<(String, PathBuf), Failur
         _ => "aegis-updates/testing",
     };
     run(build_env
-        .cargo()
+        .quick_cargo()
         .current_dir(&source)
+        // These commits have no build script that finds the cached library.
+        .env("ROCKSDB_LIB_DIR", build_env.rocksdb.directory())
         .env("CARGO_TARGET_DIR", &target)
         .args(["build", "--locked", "--workspace", "--bin", "aegis-updates"])
         .args(["--features", feature]))?;

@@ -3,69 +3,22 @@
 //!
 //! The other commands run this step first. It is idempotent.
 
-use std::ffi::OsString;
-use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread;
+
+use aegis_updates_rocksdb_build::Library;
 
 use crate::cargo_metadata::Metadata;
-use crate::shell::{Failure, cargo, log};
-use crate::{packages, pm2, python, rocksdb};
+use crate::shell::{Failure, cargo};
+use crate::{packages, pm2, python};
 
-/// Feature flags shared by the test and demo builds, which also all select the whole workspace.
-///
-/// Cargo unifies features across the packages in one build. A command that selected different
-/// packages or features would recompile half of the dependencies.
-pub const FEATURES: [&str; 2] = ["--features", "aegis-updates/testing"];
-
-/// A prepared build environment. Creates cargo commands that link the cached RocksDB library.
+/// A prepared build environment, which creates cargo commands.
 pub struct BuildEnv {
-    rocksdb: PathBuf,
-    python: Option<PathBuf>,
-    pm2: Option<PathBuf>,
+    pub rocksdb: Library,
+    /// The variables that give the tests the paths to third-party programs.
+    programs: Vec<(&'static str, PathBuf)>,
     workspace: PathBuf,
     target_directory: PathBuf,
-    /// Whether to compile with `clippy-driver`. See `with_lints`.
-    lints: bool,
-}
-
-/// Installs and builds what the build needs, and returns the environment.
-pub fn build_env() -> Result<BuildEnv, Failure> {
-    build_env_with_checks(|_| Ok(()))
-}
-
-/// Like `build_env`, but also installs the tools that the longer tests share.
-pub fn test_env() -> Result<BuildEnv, Failure> {
-    packages::install_missing(packages::TEST_TOOLS)?;
-    Ok(build_env()?.with_python_and_pm2())
-}
-
-/// Like `build_env`, but runs `checks` in parallel with the RocksDB build. `checks` must not link
-/// anything, because the library may not exist yet.
-pub fn build_env_with_checks(
-    checks: impl FnOnce(&BuildEnv) -> Result<(), Failure>,
-) -> Result<BuildEnv, Failure> {
-    packages::install_missing(&[])?;
-    let metadata = Metadata::load()?;
-    let library = rocksdb::Library::new(metadata.librocksdb_sys()?)?;
-    log(format!("rocksdb: {}", library.directory().display()));
-    thread::scope(|scope| {
-        let build_thread = scope.spawn(|| library.ensure_built());
-        let build_env = BuildEnv {
-            rocksdb: library.directory(),
-            python: None,
-            pm2: None,
-            workspace: metadata.directory("workspace_root")?,
-            target_directory: metadata.directory("target_directory")?,
-            lints: false,
-        };
-        let checked = checks(&build_env);
-        let built = build_thread
-            .join()
-            .unwrap_or_else(|panic| resume_unwind(panic));
-        built.and(checked).map(|()| build_env)
-    })
 }
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
@@ -74,28 +27,36 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
             "setup takes no arguments, got {argument:?}"
         )));
     }
-    let build_env = build_env()?.with_python_and_pm2();
-    log("export these variables so that plain cargo commands reuse what xtask builds:");
-    println!(
-        "export ROCKSDB_LIB_DIR='{}' ROCKSDB_STATIC=1",
-        build_env.rocksdb.display()
-    );
-    for (variable, program) in build_env.programs() {
-        println!("export {variable}='{}'", program.display());
-    }
-    Ok(())
+    build_env().map(drop)
 }
 
-/// Returns the environment that `cargo clippy -- -D warnings` sets for the compiler.
-fn clippy_env() -> [(&'static str, OsString); 2] {
-    // Clippy's own separator for `CLIPPY_ARGS`.
-    const SEPARATOR: &str = "__CLIPPY_HACKERY__";
-    let driver = Path::new(cargo().get_program()).with_file_name("clippy-driver");
-    let arguments = format!("-D{SEPARATOR}warnings{SEPARATOR}");
-    [
-        ("RUSTC_WORKSPACE_WRAPPER", driver.into()),
-        ("CLIPPY_ARGS", arguments.into()),
-    ]
+/// Installs the build dependencies and builds RocksDB. Cargo would build it too, but without
+/// showing progress.
+pub fn build_env() -> Result<BuildEnv, Failure> {
+    let build_env = without_rocksdb()?;
+    build_env.rocksdb.ensure_built()?;
+    Ok(build_env)
+}
+
+/// Like `build_env`, but also installs the tools that the longer tests share.
+pub fn test_env() -> Result<BuildEnv, Failure> {
+    packages::install_missing(packages::TEST_TOOLS)?;
+    let mut build_env = build_env()?;
+    build_env.add_program(python::ENV_VAR, python::program());
+    build_env.add_program(pm2::ENV_VAR, pm2::program());
+    Ok(build_env)
+}
+
+/// Installs the build dependencies.
+pub fn without_rocksdb() -> Result<BuildEnv, Failure> {
+    packages::install_missing(&[])?;
+    let metadata = Metadata::load()?;
+    Ok(BuildEnv {
+        rocksdb: Library::new(metadata.librocksdb_sys()?)?,
+        programs: Vec::new(),
+        workspace: metadata.directory("workspace_root")?,
+        target_directory: metadata.directory("target_directory")?,
+    })
 }
 
 impl BuildEnv {
@@ -105,31 +66,37 @@ impl BuildEnv {
             .current_dir(&self.workspace)
             .env("CARGO_TARGET_DIR", &self.target_directory);
         self.set_env(&mut command);
-        if self.lints {
-            command.envs(clippy_env());
+        command
+    }
+
+    /// Like `cargo`, but without incremental compilation and line tables, which slow down a first
+    /// build. The caller's environment can turn both on.
+    pub fn quick_cargo(&self) -> Command {
+        let mut command = self.cargo();
+        for name in ["CARGO_INCREMENTAL", "CARGO_PROFILE_DEV_DEBUG"] {
+            if std::env::var_os(name).is_none() {
+                command.env(name, "0");
+            }
         }
         command
     }
 
-    /// Makes cargo commands compile with `clippy-driver`, which lints and produces binaries in one
-    /// pass.
+    /// Returns a cargo command for the one build that all test commands share.
     ///
-    /// A separate `cargo clippy` run processes every dependency a second time, which is slow when
-    /// nothing is cached.
-    pub fn with_lints(self) -> Self {
-        Self {
-            lints: true,
-            ..self
-        }
+    /// It compiles with `clippy-driver`, which lints and produces binaries in one pass. A separate
+    /// `cargo clippy` would process every crate a second time.
+    pub fn test_cargo(&self) -> Command {
+        let mut command = self.quick_cargo();
+        let driver = Path::new(command.get_program()).with_file_name("clippy-driver");
+        command
+            .env("RUSTC_WORKSPACE_WRAPPER", driver)
+            .env("CLIPPY_ARGS", "-Dwarnings");
+        command
     }
 
-    /// Installs the Python packages and PM2 into the user's cache, and passes them to the tests.
-    pub fn with_python_and_pm2(self) -> Self {
-        Self {
-            python: python::program(),
-            pm2: pm2::program(),
-            ..self
-        }
+    /// Passes a program's path to the tests, if it is installed.
+    pub fn add_program(&mut self, variable: &'static str, path: Option<PathBuf>) {
+        self.programs.extend(path.map(|path| (variable, path)));
     }
 
     /// Returns the same environment for another source tree and target directory.
@@ -141,22 +108,9 @@ impl BuildEnv {
         }
     }
 
-    /// Sets the variables that locate RocksDB, Python and PM2, for cargo and for the tests.
+    /// Sets the variables that locate third-party programs.
     pub fn set_env(&self, command: &mut Command) {
-        command
-            .env("ROCKSDB_LIB_DIR", &self.rocksdb)
-            .env("ROCKSDB_STATIC", "1");
-        command.envs(self.programs());
-    }
-
-    fn programs(&self) -> impl Iterator<Item = (&str, &Path)> {
-        let python = self.python.iter();
-        let python = python.map(|program| (python::ENV_VAR, program.as_path()));
-        let pm2 = self
-            .pm2
-            .iter()
-            .map(|program| (pm2::ENV_VAR, program.as_path()));
-        python.chain(pm2)
+        command.envs(self.programs.iter().cloned());
     }
 
     pub fn workspace(&self) -> &Path {

@@ -3,10 +3,21 @@
 //! records and the releases may harm them. With `--quorum`, they have a quorum of their own.
 //! A failing seed prints the command that reproduces it.
 
+use std::process::Command;
+
 use crate::shell::{Failure, cargo, run};
 
 /// The simulation's package. It does not depend on RocksDB, so it needs no setup.
 pub const PACKAGE: &str = "aegis-updates-simulation";
+
+/// Cargo arguments that optimize the two crates in which the simulation spends its time.
+pub const OPTIMIZE: [&str; 2] = [
+    "--config=profile.dev.package.aegis-updates-core.opt-level=1",
+    "--config=profile.dev.package.aegis-updates-testbed.opt-level=1",
+];
+/// The default number of seeds. No violation in 1,000 runs bounds the failure rate at about 0.3% per
+/// seed.
+const SEEDS: &str = "1000";
 
 /// Each flag, with the environment variable that passes it to the test binary.
 const FLAGS: [(&str, &str); 4] = [
@@ -26,10 +37,20 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         _ => return Err(Failure("use only one of --data and --quorum".to_owned())),
     };
     let vars = parse_flags(&others)?;
-    run(cargo()
-        .args(["test", "--package", PACKAGE])
-        .args(["--", "--exact", test, "--nocapture"])
+    run(optimized_tests(cargo())
+        .args(["--exact", test, "--nocapture"])
         .envs(vars))
+}
+
+/// Returns the command that runs the simulation's tests, optimized and with assertions. Further
+/// arguments go to the test binary.
+pub fn optimized_tests(mut cargo: Command) -> Command {
+    cargo
+        .args(["test", "--package", PACKAGE])
+        .args(OPTIMIZE)
+        .arg("--")
+        .env("SEEDS_USUAL", SEEDS);
+    cargo
 }
 
 fn parse_flags(arguments: &[String]) -> Result<Vec<(&'static str, String)>, Failure> {
@@ -49,6 +70,8 @@ fn parse_flags(arguments: &[String]) -> Result<Vec<(&'static str, String)>, Fail
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::process::Command;
+
     use crate::shell::capture_stdout;
 
     #[test]

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::executables::{Build, build_test};
-use crate::setup::{BuildEnv, FEATURES};
-use crate::shell::{Failure, capture_stdout, log, run};
+use crate::setup::BuildEnv;
+use crate::shell::{Failure, capture_stdout, log};
 use crate::{dist, old_etcd, real_aegis};
 
 /// The benchmark binaries. All are built up front, so that no compilation overlaps a measurement.
@@ -22,10 +22,6 @@ impl Benchmarks {
     pub fn build(build_env: &BuildEnv) -> Result<Self, Failure> {
         let old_etcd =
             old_etcd::program().ok_or_else(|| Failure("an older etcd is required".to_owned()))?;
-        run(build_env
-            .cargo()
-            .args(["build", "--workspace", "--examples"])
-            .args(FEATURES))?;
         Ok(Self {
             programs: [
                 ("UPDATER", dist::program(build_env, dist::DIST_PROFILE)?),

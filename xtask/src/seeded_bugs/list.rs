@@ -51,7 +51,8 @@ impl fmt::Display for TestRun {
 }
 
 impl Detector {
-    pub fn runs(&self) -> Vec<TestRun> {
+    /// Returns the runs to try: `known_seed` alone, and then each batch.
+    pub fn runs(&self, known_seed: Option<u64>) -> Vec<TestRun> {
         let variables = self.variables.iter().copied();
         let run = TestRun {
             executable: self.executable,
@@ -63,15 +64,15 @@ impl Detector {
         let Some(batches) = &self.batches else {
             return vec![run];
         };
-        let batch = |index: u64| {
+        let batch = |from: u64, size: u64| {
             let mut run = run.clone();
-            let from = 1 + index * batches.size;
             run.variables.insert("FROM", from.to_string());
-            run.variables
-                .insert(batches.variable, batches.size.to_string());
+            run.variables.insert(batches.variable, size.to_string());
             run
         };
-        (0..batches.count).map(batch).collect()
+        let search = (0..batches.count).map(|index| batch(1 + index * batches.size, batches.size));
+        let known = known_seed.map(|seed| batch(seed, 1));
+        known.into_iter().chain(search).collect()
     }
 }
 

@@ -6,6 +6,7 @@
 //! contains them.
 
 mod changes;
+mod known_seeds;
 mod list;
 mod orders;
 mod recovery;
@@ -15,6 +16,7 @@ mod verdict;
 
 use std::time::Instant;
 
+use known_seeds::KnownSeeds;
 use list::SEEDED_BUGS;
 use runner::Runner;
 use verdict::{Verdict, judge};
@@ -30,6 +32,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     let build_env = setup::test_env()?;
     let directory = build_env.target_directory().join("canaries");
     let tree = tree::create(build_env.workspace(), &directory)?;
+    let mut seeds = KnownSeeds::load(build_env.workspace())?;
     let build_env = build_env.for_workspace(tree, directory.join("target"));
 
     let bugs: Vec<_> = SEEDED_BUGS
@@ -45,12 +48,20 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         let started = Instant::now();
         let mut is_caught = false;
         for detector in bug.detectors {
-            let verdict = judge(bug.name, detector, |run, enabled| {
+            let verdict = judge(bug.name, detector, seeds.get(bug.name), |run, enabled| {
                 runner.execute(run, enabled)
             })?;
-            is_caught = matches!(verdict, Verdict::Caught(_));
+            is_caught = matches!(verdict, Verdict::Caught(..));
             let (label, message) = match verdict {
-                Verdict::Caught(message) => (detector.executable, message),
+                Verdict::Caught(message, seed) => {
+                    // Only the simulation fails again on the same seed.
+                    if let Some(seed) = seed
+                        && detector.executable == "simulation"
+                    {
+                        seeds.record(bug.name, seed)?;
+                    }
+                    (detector.executable, message)
+                }
                 Verdict::Missed => ("NOT CAUGHT", detector.test.to_owned()),
                 Verdict::Inconclusive(reason) => ("INCONCLUSIVE", reason),
             };

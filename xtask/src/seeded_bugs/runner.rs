@@ -9,7 +9,7 @@ use super::list::{REPLAY, SeededBug, TestRun};
 use super::tree::ENV_VAR;
 use super::verdict::Outcome;
 use crate::executables::{build_replay, parse_executable};
-use crate::setup::{BuildEnv, FEATURES};
+use crate::setup::BuildEnv;
 use crate::shell::{Failure, capture_stdout, error_at, log};
 
 pub struct Runner {
@@ -29,14 +29,11 @@ impl Runner {
         let detectors = bugs.iter().flat_map(|bug| bug.detectors);
         let mut names: BTreeSet<_> = detectors.map(|detector| detector.executable).collect();
         names.remove(REPLAY);
-        let mut build = build_env.cargo();
+        let mut build = build_env.quick_cargo();
         build
             .args(["build", "--workspace"])
-            .args(FEATURES)
             .args(["--message-format", "json-render-diagnostics"])
-            // The simulation spends its time in these two crates.
-            .arg("--config=profile.dev.package.aegis-updates-core.opt-level=1")
-            .arg("--config=profile.dev.package.aegis-updates-testbed.opt-level=1")
+            .args(crate::simulate::OPTIMIZE)
             .args(names.iter().map(|name| format!("--test={name}")));
         if names.iter().any(|name| *name != "simulation") {
             build.args(["--bin=aegis-updates", "--example=reference-node"]);

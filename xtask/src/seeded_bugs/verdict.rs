@@ -2,7 +2,6 @@
 //! only if the same run passes without the bug.
 
 use super::list::{Detector, TestRun};
-use crate::counts::skip_reasons;
 use crate::shell::Failure;
 
 /// The result of one test process.
@@ -10,13 +9,14 @@ use crate::shell::Failure;
 pub enum Outcome {
     Passed,
     Failed(String),
-    /// The test does not exist, or skipped itself.
+    /// The test does not exist.
     NotRun(String),
 }
 
 #[derive(Debug, PartialEq)]
 pub enum Verdict {
-    Caught(String),
+    /// The failure, and the seed that it names.
+    Caught(String, Option<u64>),
     Missed,
     /// The test did not run, or also fails without the bug.
     Inconclusive(String),
@@ -26,9 +26,10 @@ pub enum Verdict {
 pub fn judge(
     bug: &str,
     detector: &Detector,
+    known_seed: Option<u64>,
     mut execute: impl FnMut(&TestRun, Option<&str>) -> Result<Outcome, Failure>,
 ) -> Result<Verdict, Failure> {
-    for run in detector.runs() {
+    for run in detector.runs(known_seed) {
         let not_run = |reason| Verdict::Inconclusive(format!("{run} did not run: {reason}"));
         let message = match execute(&run, Some(bug))? {
             Outcome::Passed => continue,
@@ -36,7 +37,9 @@ pub fn judge(
             Outcome::NotRun(reason) => return Ok(not_run(reason)),
         };
         return Ok(match execute(&run, None)? {
-            Outcome::Passed => Verdict::Caught(format!("{}: {message}", run.test)),
+            Outcome::Passed => {
+                Verdict::Caught(format!("{}: {message}", run.test), failed_seed(&message))
+            }
             Outcome::Failed(message) => {
                 Verdict::Inconclusive(format!("{run} also fails without the bug: {message}"))
             }
@@ -51,9 +54,6 @@ impl Outcome {
         if !output.contains("running 1 test") {
             return Self::NotRun("the binary did not start this test".to_owned());
         }
-        if let Some(reason) = skip_reasons(output).next() {
-            return Self::NotRun(reason.to_owned());
-        }
         if succeeded {
             return Self::Passed;
         }
@@ -67,7 +67,7 @@ fn failure_message(output: &str) -> String {
     let Some((_, after)) = output.rsplit_once("panicked at") else {
         return "failed".to_owned();
     };
-    if let Some(violation) = after.lines().find(|line| is_violation(line)) {
+    if let Some(violation) = after.lines().find(|line| failed_seed(line).is_some()) {
         return violation.to_owned();
     }
     let mut lines = after.lines().skip(1).map(str::trim);
@@ -79,11 +79,10 @@ fn failure_message(output: &str) -> String {
     }
 }
 
-/// Returns true for a line such as `seed 7: I2: description`, where `I2` names the violated
+/// Returns the seed in a line such as `seed 7: I2: description`, where `I2` names the violated
 /// invariant.
-fn is_violation(line: &str) -> bool {
-    let parse_seed = |rest: &str| rest.split_once(": ").map(|(seed, _)| seed.parse::<u64>());
-    matches!(line.strip_prefix("seed ").and_then(parse_seed), Some(Ok(_)))
+fn failed_seed(line: &str) -> Option<u64> {
+    line.strip_prefix("seed ")?.split_once(": ")?.0.parse().ok()
 }
 
 #[cfg(test)]
@@ -98,8 +97,8 @@ mod tests {
     /// Judges a detector whose second batch has these outcomes.
     fn verdict(with_bug: &Outcome, without_bug: &Outcome) -> Verdict {
         let detector = simulation("seeds");
-        let second = detector.runs().remove(1);
-        let verdict = judge("bug", &detector, |run, bug| {
+        let second = detector.runs(None).remove(1);
+        let verdict = judge("bug", &detector, None, |run, bug| {
             Ok(match (*run == second, bug) {
                 (true, Some(_)) => with_bug.clone(),
                 (true, None) => without_bug.clone(),
@@ -116,7 +115,7 @@ mod tests {
         let skip = Outcome::NotRun("needs root".to_owned());
         assert_eq!(
             verdict(&fail, &pass),
-            Verdict::Caught("seeds: I2".to_owned())
+            Verdict::Caught("seeds: I2".to_owned(), None)
         );
         assert_eq!(verdict(&pass, &pass), Verdict::Missed);
         for (with_bug, without_bug) in [(&fail, &fail), (&fail, &skip), (&skip, &pass)] {
@@ -128,14 +127,31 @@ mod tests {
     }
 
     #[test]
-    fn missing_or_skipped_test_does_not_pass() {
-        assert_eq!(Outcome::parse(true, "running 1 test\nok"), Outcome::Passed);
-        for output in [
-            "running 0 tests",
-            "running 1 test\ntest x ... skipped: needs root",
-        ] {
-            assert!(matches!(Outcome::parse(true, output), Outcome::NotRun(_)));
+    fn known_seed_runs_first_and_a_search_follows_if_it_passes() {
+        for (failing, expected) in [("77", vec!["77"]), ("31", vec!["77", "1", "31"])] {
+            let mut tried = Vec::new();
+            let verdict = judge("bug", &simulation("seeds"), Some(77), |run, bug| {
+                let from = &run.variables["FROM"];
+                tried.extend(bug.map(|_| from.clone()));
+                Ok(match bug {
+                    Some(_) if from == failing => failed(&format!("seed {from}: I2: down")),
+                    _ => Outcome::Passed,
+                })
+            });
+            assert!(
+                matches!(verdict, Ok(Verdict::Caught(_, seed)) if seed == failing.parse().ok())
+            );
+            assert_eq!(tried, expected);
         }
+    }
+
+    #[test]
+    fn missing_test_does_not_pass() {
+        assert_eq!(Outcome::parse(true, "running 1 test\nok"), Outcome::Passed);
+        assert!(matches!(
+            Outcome::parse(true, "running 0 tests"),
+            Outcome::NotRun(_)
+        ));
     }
 
     #[test]

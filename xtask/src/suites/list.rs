@@ -27,6 +27,7 @@ pub enum BuildKind {
     WithoutRaftAssertions,
 }
 
+const MANY_SEEDS: &[(&str, &str)] = &[("SEEDS", "1000")];
 /// Crash at every fail point (a labelled place in the code) instead of a sample.
 const ALL_LABELS: &[(&str, &str)] = &[("LABELS", "all")];
 /// Random requests per API operation, in addition to those derived from the OpenAPI description.
@@ -36,13 +37,18 @@ const ALL_CALLS: &[(&str, &str)] = &[("SYSCALLS", "all")];
 
 /// The arguments of `suite` are its name, the test binary, the test and the environment variables.
 pub const SUITES: &[Suite] = &[
-    suite("simulation", "simulation", "seeds", &[]),
-    suite("data-simulation", "simulation", "recovery_with_data", &[]),
+    suite("simulation", "simulation", "seeds", MANY_SEEDS),
+    suite(
+        "data-simulation",
+        "simulation",
+        "recovery_with_data",
+        MANY_SEEDS,
+    ),
     suite(
         "quorum-simulation",
         "simulation",
         "recovery_with_quorum",
-        &[],
+        MANY_SEEDS,
     ),
     Suite {
         build_kind: BuildKind::Replay,

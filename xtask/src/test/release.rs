@@ -1,87 +1,26 @@
 //! `cargo xtask test --release [PART …]`: runs every correctness test, including the ignored ones.
 
 use std::io::{BufRead, BufReader};
+use std::panic::resume_unwind;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::thread;
+use std::time::Instant;
 
+use super::parts::{Lane, PARTS, Part};
 use crate::shell::{Failure, cargo, error_at, format_command, log};
-use crate::{counts, crash_matrix, lab, packages, released, suites};
+use crate::{databases, executables, lab, packages, released};
 
-/// Each part's name and its cargo commands.
-const PARTS: &[(&str, &[&str])] = &[
-    ("deny", &["deny check bans licenses sources"]),
-    ("real", &["xtask test --real"]),
-    ("upgrade", &["xtask upgrade"]),
-    (
-        "aegis",
-        &[
-            "xtask real-aegis",
-            "xtask real-aegis --rounds 4",
-            "xtask suites aegis-roll aegis-interrupted aegis-quorum-loss",
-        ],
-    ),
-    ("profiles", &["xtask suites profiles"]),
-    (
-        "rounds",
-        &["xtask suites --rounds 10 data-rounds good-rolls quorum-rounds"],
-    ),
-    ("setups", &["xtask lab setups"]),
-    (
-        "systemd",
-        &[
-            "xtask lab systemd",
-            "xtask lab systemd --aegis",
-            "xtask lab systemd --data",
-        ],
-    ),
-    (
-        "pm2",
-        &[
-            "xtask lab pm2",
-            "xtask lab pm2 --aegis",
-            "xtask lab pm2 --data",
-        ],
-    ),
-    ("ansible", &["xtask lab ansible"]),
-    ("disks", &["xtask suites power-cuts member-disk"]),
-    ("restores", &["xtask suites cluster-restores"]),
-    ("replay", &["xtask suites replay replay-determinism"]),
-    ("endurance", &["xtask suites week window-hours endurance"]),
-    ("crash-matrix", &["xtask crash-matrix"]),
-    ("seeded-bugs", &["xtask seeded-bugs"]),
-];
-
-/// Ignored tests that belong to no part, as (binary, test). A name that ends with `::` is a module.
-const MEASUREMENTS_AND_TOOLS: &[(&str, &str)] = &[
-    // Measurements.
-    ("api", "growth::"),
-    ("api", "watchers::watchers"),
-    ("cluster", "measure::"),
-    ("e2e", "measure::"),
-    ("e2e", "real_aegis::rehearsal_cost::"),
-    ("e2e", "real_aegis::rotation_time::"),
-    // Tools that write files.
-    ("api", "screenshots::"),
-    ("compat", "record::record_fixture"),
-    ("interfaces", "record"),
-    ("simulation", "stored_text::record::record_fixture"),
-    // Child processes of other tests.
-    ("crash", "syscalls::child_body"),
-    ("e2e", "rounds::data::isolated_round"),
-    ("e2e", "rounds::quorum::isolated_round"),
-    ("group", "crash::child"),
-    ("host", "managers::below_systemd"),
-    ("host", "test_host::daemon_body"),
-    ("host", "test_host::supervisor_body"),
-    ("library", "live_cluster::child"),
-    ("library", "rollouts::child"),
-    ("library", "snapshot_approvals::every_voter_approves"),
-    ("library", "snapshot_approvals::proposal_is_refused"),
-    ("library", "snapshot_approvals::queued_proposal_expires"),
-];
+struct Outcome {
+    name: &'static str,
+    has_failed: bool,
+    /// Each command with its test counts, result and duration.
+    report: Vec<String>,
+}
 
 /// Runs the selected parts, or all of them. A failure does not stop the later commands.
 pub fn execute(selected: &[&str]) -> Result<(), Failure> {
-    let names: Vec<_> = PARTS.iter().map(|(name, _)| *name).collect();
+    let names: Vec<_> = PARTS.iter().map(|part| part.name).collect();
     if let Some(unknown) = selected.iter().find(|name| !names.contains(name)) {
         let names = names.join(", ");
         return Err(Failure(format!(
@@ -95,46 +34,101 @@ pub fn execute(selected: &[&str]) -> Result<(), Failure> {
     if is_selected("deny") {
         packages::install_cargo_tool("deny")?;
     }
-    let (mut report, mut failed) = (Vec::new(), Vec::new());
-    for (name, commands) in PARTS.iter().filter(|(name, _)| is_selected(name)) {
-        for arguments in *commands {
-            log(format!("part {name}: cargo {arguments}"));
-            report.push(format!("{name}: cargo {arguments}"));
-            let mut command = cargo();
-            command.args(arguments.split(' '));
-            match run_without_skips(command, &mut report) {
-                Ok(()) => report.push("  ok".to_owned()),
-                Err(failure) => {
-                    report.push(format!("  FAILED: {failure}"));
-                    failed.push(*name);
-                }
+    let parts: Vec<_> = PARTS.iter().filter(|part| is_selected(part.name)).collect();
+    let mut outcomes = run_lane(&parts, Lane::Alone, None);
+    let built = build_for_lanes(&parts);
+    if let Ok(package) = &built {
+        let (parts, package) = (&parts, package.as_deref());
+        thread::scope(|scope| {
+            let lanes = [Lane::Lab, Lane::Databases, Lane::Faults, Lane::Rounds];
+            for lane in lanes.map(|lane| scope.spawn(move || run_lane(parts, lane, package))) {
+                outcomes.extend(lane.join().unwrap_or_else(|panic| resume_unwind(panic)));
             }
-        }
+        });
     }
-    println!("{}", report.join("\n"));
+    for outcome in &outcomes {
+        println!("{}", outcome.report.join("\n"));
+    }
+    built?;
+    let failed = outcomes.iter().filter(|outcome| outcome.has_failed);
+    let failed: Vec<_> = failed.map(|outcome| outcome.name).collect();
     if failed.is_empty() {
         return Ok(());
     }
-    failed.dedup();
     Err(Failure(format!(
         "to repeat the failed parts, run `cargo xtask test --release {}`",
         failed.join(" ")
     )))
 }
 
-/// Runs a command, echoes its output and adds its test counts to `report`. Fails if a test skips.
-fn run_without_skips(mut command: Command, report: &mut Vec<String>) -> Result<(), Failure> {
+/// Builds and installs what the concurrent parts need, so that no compiler runs beside their
+/// daemons. Returns the package, if a part needs it.
+fn build_for_lanes(parts: &[&Part]) -> Result<Option<PathBuf>, Failure> {
+    if parts.iter().all(|part| part.lane == Lane::Alone) {
+        return Ok(None);
+    }
+    let has_lane = |lane| parts.iter().any(|part| part.lane == lane);
+    let build_env = super::real_env()?;
+    executables::build_tests(&build_env)?;
+    if has_lane(Lane::Databases) {
+        databases::ensure_installed()?;
+    }
+    if parts.iter().any(|part| part.name == "upgrade") {
+        for (commit, ..) in released::UPGRADES {
+            released::build(&build_env, commit)?;
+        }
+    }
+    has_lane(Lane::Lab)
+        .then(|| lab::package_to_test(&build_env))
+        .transpose()
+}
+
+fn run_lane(parts: &[&Part], lane: Lane, package: Option<&Path>) -> Vec<Outcome> {
+    let parts = parts.iter().filter(|part| part.lane == lane);
+    parts.map(|part| run_part(part, package)).collect()
+}
+
+fn run_part(part: &Part, package: Option<&Path>) -> Outcome {
+    let name = part.name;
+    let (mut report, mut has_failed) = (Vec::new(), false);
+    for arguments in part.commands {
+        log(format!("part {name}: cargo {arguments}"));
+        report.push(format!("{name}: cargo {arguments}"));
+        let mut command = cargo();
+        command.args(arguments.split(' '));
+        command.envs(package.map(|path| ("PACKAGE", path)));
+        #[expect(clippy::disallowed_methods, reason = "the duration is only printed")]
+        let started = Instant::now();
+        let result = run_and_count(name, command, &mut report);
+        let seconds = started.elapsed().as_secs();
+        has_failed |= result.is_err();
+        report.push(match result {
+            Ok(()) => format!("  ok after {seconds} s"),
+            Err(failure) => format!("  FAILED after {seconds} s: {failure}"),
+        });
+    }
+    Outcome {
+        name,
+        has_failed,
+        report,
+    }
+}
+
+/// Runs a command, echoes its output and adds its test counts to `report`.
+fn run_and_count(
+    name: &str,
+    mut command: Command,
+    report: &mut Vec<String>,
+) -> Result<(), Failure> {
     let text = format_command(&command);
     let (reader, writer) = std::io::pipe().map_err(error_at("a pipe"))?;
     command.stdout(writer.try_clone().map_err(error_at("a pipe"))?);
     let mut child = command.stderr(writer).spawn().map_err(error_at(&text))?;
     // `command` holds the write ends of the pipe, which would keep it open.
     drop(command);
-    let mut skips = Vec::new();
     for line in BufReader::new(reader).split(b'\n').map_while(Result::ok) {
         let line = String::from_utf8_lossy(&line);
-        println!("| {line}");
-        skips.extend(counts::skip_reasons(&line).map(str::to_owned));
+        println!("{name} | {line}");
         let line = line.trim_start();
         if line.starts_with("test result: ") || line.starts_with("Summary [") {
             report.push(format!("  {line}"));
@@ -144,53 +138,7 @@ fn run_without_skips(mut command: Command, report: &mut Vec<String>) -> Result<(
     if !status.success() {
         return Err(Failure(status.to_string()));
     }
-    if !skips.is_empty() {
-        return Err(Failure(format!("tests did not run: {}", skips.join("; "))));
-    }
     Ok(())
-}
-
-/// Fails if an ignored test, given as (binary, test), is neither in a part nor a measurement or tool.
-pub fn check_ignored(ignored: &[(&str, &str)]) -> Result<(), Failure> {
-    let mut unassigned = Vec::new();
-    for &(binary, test) in ignored {
-        let is_declared = MEASUREMENTS_AND_TOOLS
-            .iter()
-            .any(|&(declared, name)| declared == binary && suites::selects(name, test));
-        if !is_declared && !commands().any(|command| runs_test(command, binary, test)) {
-            unassigned.push(format!("{binary} {test}"));
-        }
-    }
-    if unassigned.is_empty() {
-        return Ok(());
-    }
-    Err(Failure(format!(
-        "no level runs these ignored tests. Add them to PARTS or MEASUREMENTS_AND_TOOLS in {}:\n{}",
-        file!(),
-        unassigned.join("\n")
-    )))
-}
-
-fn commands() -> impl Iterator<Item = &'static str> {
-    PARTS.iter().flat_map(|(_, commands)| *commands).copied()
-}
-
-/// Returns true if a part's command runs the ignored test.
-fn runs_test(command: &str, binary: &str, test: &str) -> bool {
-    match command.split(' ').collect::<Vec<_>>()[..] {
-        ["xtask", "suites", ref names @ ..] => suites::runs_test(names, binary, test),
-        ["xtask", "upgrade"] => released::UPGRADES
-            .iter()
-            .any(|&(_, upgraded, filter)| upgraded == binary && test.contains(filter)),
-        ["xtask", "lab", "setups"] => binary == "e2e" && test.contains(lab::SETUP_TESTS),
-        ["xtask", "lab", _, "--data"] => binary == "e2e" && test.contains(lab::DATA_TESTS),
-        ["xtask", "crash-matrix"] => binary == "e2e" && test == crash_matrix::TEST,
-        ["xtask", "real-aegis"] => test.ends_with("::good_and_bad_releases_fail_no_request"),
-        ["xtask", "real-aegis", "--rounds", _] => {
-            test.ends_with("::repeated_rolls_survive_leader_kills")
-        }
-        _ => false,
-    }
 }
 
 #[cfg(test)]
@@ -198,35 +146,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ignored_test_needs_a_part_or_a_declaration() {
-        check_ignored(&[
-            ("e2e", "profiles::new"),
-            ("e2e", "host_setups::new"),
-            ("compat", "live_migration::new"),
-            ("interfaces", "record"),
-        ])
-        .unwrap();
-        // The last one is in a suite that no part runs.
-        for (binary, test) in [
-            ("host", "profiles::new"),
-            ("interfaces", "records"),
-            ("e2e", "rounds::rounds"),
-        ] {
-            let failure = check_ignored(&[(binary, test)]).unwrap_err();
-            assert!(failure.0.ends_with(test), "{failure}");
-        }
-    }
-
-    #[test]
-    fn command_fails_if_a_test_skips_or_fails() {
+    fn command_reports_its_status_and_counts() {
         let mut report = Vec::new();
         let mut passes = |script| {
             let mut command = Command::new("sh");
             command.args(["-c", script]);
-            run_without_skips(command, &mut report).is_ok()
+            run_and_count("part", command, &mut report).is_ok()
         };
         assert!(passes("echo 'test result: ok'"));
-        assert!(!passes("echo 'skipped: needs root' >&2"));
         assert!(!passes("exit 1"));
         assert_eq!(report, ["  test result: ok"]);
     }

@@ -1,39 +1,40 @@
 //! Builds RocksDB once per machine from the source that `librocksdb-sys` bundles, and caches the
 //! library outside the repository.
 //!
-//! The crate's own build compiles 344 translation units. That takes about half an hour on two
-//! cores, mostly for parsing headers. This module combines the same sources into six units of
+//! That crate's own build compiles 344 translation units. That takes about half an hour on two
+//! cores, mostly for parsing headers. This crate combines the same sources into six units of
 //! `#include` lines (a unity build), which takes about six minutes.
 //!
-//! The cache key consists of the crate version, the compiler and the flags. The crate links the
-//! cached library if `ROCKSDB_LIB_DIR` and `ROCKSDB_STATIC` are set. Without them, `cargo build`
-//! compiles the bundled source as usual.
+//! The cache key consists of the crate version, the compiler and the flags. `raft/build.rs` links
+//! the cached library.
 
 mod cache;
 mod units;
 
+use std::fmt::Display;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use units::Compiler;
 
 pub use self::cache::cache_home;
-use crate::cargo_metadata::Crate;
-use crate::shell::{Failure, capture_stdout, error_at, log};
 
 /// The cached RocksDB library for one crate version and compiler. It may not be built yet.
 pub struct Library {
-    source: Crate,
+    source: PathBuf,
+    version: String,
     compiler: Compiler,
     cache_root: PathBuf,
 }
 
 impl Library {
-    pub fn new(source: Crate) -> Result<Self, Failure> {
+    /// `source` is the directory of the `librocksdb-sys` crate.
+    pub fn new(source: PathBuf) -> Result<Self, String> {
         let home = cache::cache_home()?.join("aegis-updates").join("rocksdb");
         let compiler = Compiler::detect()?;
         Ok(Self {
+            version: crate_version(&source)?,
             source,
             compiler,
             cache_root: home,
@@ -43,11 +44,11 @@ impl Library {
     /// Returns the cache directory that holds `librocksdb.a` after the build.
     pub fn directory(&self) -> PathBuf {
         self.cache_root
-            .join(cache_key(&self.source.version, &self.compiler))
+            .join(cache_key(&self.version, &self.compiler))
     }
 
     /// Builds the library unless an intact copy is cached.
-    pub fn ensure_built(&self) -> Result<(), Failure> {
+    pub fn ensure_built(&self) -> Result<(), String> {
         let directory = self.directory();
         if cache::is_intact(&directory) {
             return Ok(());
@@ -57,9 +58,20 @@ impl Library {
         if cache::is_intact(&directory) {
             Ok(())
         } else {
-            build(&self.source, &self.compiler, &directory)
+            build(self, &directory)
         }
     }
+}
+
+/// Reads the version from a published manifest, in which `[package]` is the first table.
+fn crate_version(source: &Path) -> Result<String, String> {
+    let path = source.join("Cargo.toml");
+    let manifest = fs::read_to_string(&path).map_err(error_at(path.display()))?;
+    let version = manifest
+        .lines()
+        .find_map(|line| line.strip_prefix("version = "));
+    let version = version.ok_or_else(|| format!("{} has no version", path.display()))?;
+    Ok(version.trim_matches('"').to_owned())
 }
 
 fn cache_key(crate_version: &str, compiler: &Compiler) -> String {
@@ -71,7 +83,10 @@ fn cache_key(crate_version: &str, compiler: &Compiler) -> String {
 /// complete.
 ///
 /// An interrupted build resumes: an object file gets its final name only when it is complete.
-fn build(source: &Crate, compiler: &Compiler, directory: &Path) -> Result<(), Failure> {
+fn build(library: &Library, directory: &Path) -> Result<(), String> {
+    let Library {
+        source, compiler, ..
+    } = library;
     let staging_dir = directory.with_file_name(format!(
         "{}.building",
         directory.file_name().unwrap_or_default().to_string_lossy()
@@ -79,11 +94,11 @@ fn build(source: &Crate, compiler: &Compiler, directory: &Path) -> Result<(), Fa
     fs::create_dir_all(&staging_dir).map_err(error_at(staging_dir.display()))?;
     let units = units::write(source, &staging_dir)?;
     let jobs = units::jobs(units.len());
-    log(format!(
+    eprintln!(
         "rocksdb: compiling {} in {} units, {jobs} at a time, about 11 CPU minutes",
-        source.version,
+        library.version,
         units.len()
-    ));
+    );
     units::compile(source, compiler, &units, jobs)?;
 
     let archive = staging_dir.join("librocksdb.a");
@@ -93,7 +108,7 @@ fn build(source: &Crate, compiler: &Compiler, directory: &Path) -> Result<(), Fa
     capture_stdout(Command::new("ar").arg("crs").arg(&archive).args(objects))?;
     let description = format!(
         "librocksdb-sys {}\n{}",
-        source.version,
+        library.version,
         units::recipe(compiler)
     );
     cache::write_manifest(&staging_dir, &description)?;
@@ -105,15 +120,28 @@ fn build(source: &Crate, compiler: &Compiler, directory: &Path) -> Result<(), Fa
         .and_then(|file| file.sync_all())
         .map_err(error_at(archive.display()))?;
     if directory.exists() {
-        log(format!(
+        eprintln!(
             "rocksdb: replacing {}, which does not match its manifest",
             directory.display()
-        ));
+        );
         fs::remove_dir_all(directory).map_err(error_at(directory.display()))?;
     }
     fs::rename(&staging_dir, directory).map_err(error_at(directory.display()))?;
-    log(format!("rocksdb: cached in {}", directory.display()));
+    eprintln!("rocksdb: cached in {}", directory.display());
     Ok(())
+}
+
+fn error_at<E: Display>(location: impl Display) -> impl FnOnce(E) -> String {
+    move |error| format!("{location}: {error}")
+}
+
+fn capture_stdout(command: &mut Command) -> Result<String, String> {
+    let output = command.stderr(Stdio::inherit()).output();
+    let output = output.map_err(error_at(format!("{command:?}")))?;
+    if !output.status.success() {
+        return Err(format!("failed with {}: {command:?}", output.status));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 #[cfg(test)]

@@ -5,8 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use crate::cargo_metadata::Crate;
-use crate::shell::{Failure, capture_stdout, error_at, format_command, log};
+use crate::{capture_stdout, error_at};
 
 /// With six units, each compiler process needs about 2.1 GB. Fewer, larger units would need more.
 const UNITS: usize = 6;
@@ -57,7 +56,7 @@ pub struct Compiler {
 }
 
 impl Compiler {
-    pub fn detect() -> Result<Self, Failure> {
+    pub fn detect() -> Result<Self, String> {
         let program = std::env::var("CXX").unwrap_or_else(|_| "c++".to_owned());
         let query = |flags: &[&str]| capture_stdout(Command::new(&program).args(flags));
         let line = query(&["--version"])?
@@ -88,8 +87,8 @@ pub fn recipe(compiler: &Compiler) -> String {
 /// Each unit includes consecutive files from the crate's list, because they share most headers. In
 /// the current version, names in anonymous namespaces do not clash within a unit. If they do in a
 /// later version, the compiler reports it.
-pub fn write(source: &Crate, staging_dir: &Path) -> Result<Vec<PathBuf>, Failure> {
-    let list = source.directory.join("rocksdb_lib_sources.txt");
+pub fn write(source: &Path, staging_dir: &Path) -> Result<Vec<PathBuf>, String> {
+    let list = source.join("rocksdb_lib_sources.txt");
     let text = fs::read_to_string(&list).map_err(error_at(list.display()))?;
     let files = sources(&text);
     let length = files.len().div_ceil(UNITS).max(1);
@@ -146,11 +145,11 @@ struct Job {
 
 /// Compiles the units that have no object file yet, `jobs` at a time.
 pub fn compile(
-    source: &Crate,
+    source: &Path,
     compiler: &Compiler,
     units: &[PathBuf],
     jobs: usize,
-) -> Result<(), Failure> {
+) -> Result<(), String> {
     let mut waiting = units
         .iter()
         .filter(|unit| !unit.with_extension("o").exists());
@@ -175,17 +174,17 @@ pub fn compile(
     result.map_err(|failure| kill_jobs(running, failure))
 }
 
-fn start_job(source: &Crate, compiler: &Compiler, unit: &Path) -> Result<Job, Failure> {
-    log(format!("rocksdb: {} {}", compiler.program, unit.display()));
+fn start_job(source: &Path, compiler: &Compiler, unit: &Path) -> Result<Job, String> {
+    eprintln!("rocksdb: {} {}", compiler.program, unit.display());
     let part = unit.with_extension("part");
-    let includes = INCLUDES.iter().map(|path| source.directory.join(path));
+    let includes = INCLUDES.iter().map(|path| source.join(path));
     let mut command = Command::new(&compiler.program);
     command.args(FLAGS);
     includes.for_each(|path| {
         command.arg("-I").arg(path);
     });
     command.arg("-c").arg(unit).arg("-o").arg(&part);
-    let command_line = format_command(&command);
+    let command_line = format!("{command:?}");
     let child = command.spawn().map_err(error_at(&command_line))?;
     Ok(Job {
         child,
@@ -195,20 +194,17 @@ fn start_job(source: &Crate, compiler: &Compiler, unit: &Path) -> Result<Job, Fa
     })
 }
 
-fn finish_job(mut job: Job) -> Result<(), Failure> {
+fn finish_job(mut job: Job) -> Result<(), String> {
     let status = job.child.wait().map_err(error_at(&job.command_line))?;
     if !status.success() {
-        return Err(Failure(format!(
-            "failed with {status}: {}",
-            job.command_line
-        )));
+        return Err(format!("failed with {status}: {}", job.command_line));
     }
     fs::rename(&job.partial_object, &job.object).map_err(error_at(job.object.display()))
 }
 
 /// Kills the running compilers and returns `failure`. Otherwise they could write into the next
 /// run's directory.
-fn kill_jobs(running: Vec<Job>, failure: Failure) -> Failure {
+fn kill_jobs(running: Vec<Job>, failure: String) -> String {
     for mut job in running {
         let _ = job.child.kill();
         let _ = job.child.wait();

@@ -4,10 +4,10 @@
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 
-use crate::shell::{Failure, error_at, log};
+use crate::error_at;
 
 /// Returns the user's cache directory: `$XDG_CACHE_HOME`, or `$HOME/.cache`.
-pub fn cache_home() -> Result<PathBuf, Failure> {
+pub fn cache_home() -> Result<PathBuf, String> {
     let absolute = |name: &str| {
         std::env::var_os(name)
             .map(PathBuf::from)
@@ -16,21 +16,21 @@ pub fn cache_home() -> Result<PathBuf, Failure> {
     absolute("XDG_CACHE_HOME")
         .or_else(|| absolute("HOME").map(|home| home.join(".cache")))
         .ok_or_else(|| {
-            Failure("neither XDG_CACHE_HOME nor HOME is an absolute path: set one of them".into())
+            "neither XDG_CACHE_HOME nor HOME is an absolute path: set one of them".into()
         })
 }
 
 /// Takes an exclusive file lock, so that two runs do not build the same library concurrently. The
 /// kernel releases the lock when its holder exits, even after a crash.
-pub fn lock(path: &Path) -> Result<File, Failure> {
+pub fn lock(path: &Path) -> Result<File, String> {
     let file = File::create(path).map_err(error_at(path.display()))?;
     match file.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
-            log(format!(
+            eprintln!(
                 "rocksdb: another run is building it; waiting for {}",
                 path.display()
-            ));
+            );
             file.lock().map_err(error_at(path.display()))?;
         }
         Err(TryLockError::Error(error)) => return Err(error_at(path.display())(error)),
@@ -39,7 +39,7 @@ pub fn lock(path: &Path) -> Result<File, Failure> {
 }
 
 /// Writes a manifest beside the library, with `description` and the library's size and checksum.
-pub fn write_manifest(directory: &Path, description: &str) -> Result<(), Failure> {
+pub fn write_manifest(directory: &Path, description: &str) -> Result<(), String> {
     let archive = directory.join("librocksdb.a");
     let bytes = fs::read(&archive).map_err(error_at(archive.display()))?;
     let manifest = directory.join("manifest");
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn detects_damaged_library() {
-        let directory = std::env::temp_dir().join(format!("xtask-rocksdb-{}", std::process::id()));
+        let directory = std::env::temp_dir().join(format!("rocksdb-build-{}", std::process::id()));
         fs::create_dir_all(&directory).unwrap();
         fs::write(directory.join("librocksdb.a"), b"archive").unwrap();
         assert!(!is_intact(&directory), "no manifest");

@@ -1,0 +1,91 @@
+//! The parts of `cargo xtask test --release`.
+
+pub struct Part {
+    pub name: &'static str,
+    pub lane: Lane,
+    /// The arguments of each cargo command.
+    pub commands: &'static [&'static str],
+}
+
+/// The parts of a lane run in order. `Alone` runs first, and then the other lanes run at once,
+/// because their tests mostly wait.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Lane {
+    /// Parts that compile, or that keep every core busy.
+    Alone,
+    /// Parts that share the lab's addresses.
+    Lab,
+    Databases,
+    Faults,
+    Rounds,
+}
+
+use Lane::{Alone, Databases, Faults, Lab, Rounds};
+
+/// `simulation`, `chaos` and `daemon-rounds` run just enough seeds to enable their coverage checks.
+pub const PARTS: &[Part] = &[
+    part("deny", Alone, &["deny check bans licenses sources"]),
+    part("real", Alone, &["xtask test --real"]),
+    part("simulation", Alone, &["xtask simulate --seeds 4000"]),
+    part("replay", Alone, &["xtask suites replay replay-determinism"]),
+    part("seeded-bugs", Alone, &["xtask seeded-bugs"]),
+    part("restores", Alone, &["xtask suites cluster-restores"]),
+    part("chaos", Alone, &["xtask suites --rounds 200 cluster-chaos"]),
+    part("setups", Lab, &["xtask lab setups"]),
+    part(
+        "systemd",
+        Lab,
+        &[
+            "xtask lab systemd",
+            "xtask lab systemd --aegis",
+            "xtask lab systemd --data",
+        ],
+    ),
+    part(
+        "pm2",
+        Lab,
+        &[
+            "xtask lab pm2",
+            "xtask lab pm2 --aegis",
+            "xtask lab pm2 --data",
+        ],
+    ),
+    part("ansible", Lab, &["xtask lab ansible"]),
+    part("upgrade", Databases, &["xtask upgrade"]),
+    part(
+        "aegis",
+        Databases,
+        &[
+            "xtask real-aegis",
+            "xtask real-aegis --rounds 4",
+            "xtask suites aegis-roll aegis-interrupted aegis-quorum-loss",
+        ],
+    ),
+    part("profiles", Databases, &["xtask suites profiles"]),
+    part(
+        "rounds",
+        Databases,
+        &["xtask suites --rounds 10 data-rounds good-rolls quorum-rounds"],
+    ),
+    part("crash-matrix", Faults, &["xtask crash-matrix"]),
+    part(
+        "fail-points",
+        Faults,
+        &["xtask suites points-rolls points-forming points-behind points-deposed"],
+    ),
+    part("disks", Faults, &["xtask suites power-cuts member-disk"]),
+    part(
+        "endurance",
+        Faults,
+        &["xtask suites week window-hours endurance"],
+    ),
+    part("daemon-rounds", Rounds, &["xtask suites --rounds 198 e2e"]),
+];
+
+const fn part(name: &'static str, lane: Lane, commands: &'static [&'static str]) -> Part {
+    Part {
+        name,
+        lane,
+        commands,
+    }
+}

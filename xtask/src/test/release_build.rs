@@ -1,0 +1,50 @@
+//! Checks the product as it is released, without the `testing` feature.
+
+use aegis_updates_rocksdb_build::cache_home;
+
+use crate::setup::BuildEnv;
+use crate::shell::{Failure, run};
+
+/// Lints the product and builds its API documentation.
+///
+/// CI runs in a fresh clone, so it keeps the checked dependencies in the user's cache.
+pub fn check(build_env: &BuildEnv) -> Result<(), Failure> {
+    let is_ci = std::env::var_os("CI").is_some();
+    let cache = cache_home()?.join("aegis-updates/release-check");
+    let cargo = || {
+        let mut command = build_env.quick_cargo();
+        command.envs(is_ci.then_some(("CARGO_TARGET_DIR", &cache)));
+        command
+    };
+    if is_ci {
+        // Cargo compares modification times, which say nothing about another clone's files.
+        run(cargo().args(["clean", "--workspace"]))?;
+    }
+    run(cargo().args(["clippy", "--lib", "--bins", "--", "-Dwarnings"]))?;
+    run(cargo()
+        .args(["doc", "--no-deps", "--lib"])
+        .env("RUSTDOCFLAGS", "-Dwarnings"))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::shell::{capture_stdout, cargo};
+
+    #[test]
+    fn only_dev_dependencies_enable_fail_points() {
+        let has_fail_points = |edges| {
+            let tree = capture_stdout(
+                cargo()
+                    .args(["tree", "--locked", "--workspace", "--edges", edges])
+                    .args([
+                        "--invert=aegis-updates-fail-point",
+                        "--depth=0",
+                        "--format={f}",
+                    ]),
+            );
+            tree.unwrap().contains("testing")
+        };
+        assert!(!has_fail_points("normal,build"));
+        assert!(has_fail_points("normal,build,dev"));
+    }
+}
