@@ -33,9 +33,9 @@ use aegis_updates_testbed::simulation::random::Random;
 use aegis_updates_testbed::simulation::world::World;
 use aegis_updates_testbed::simulation::{env_number, invariants};
 
-/// Default number of seeds. No violation in 1,000 runs bounds the failure rate at about 3 / 1,000 =
-/// 0.3% per seed. CI runs fewer (`SEEDS_USUAL` in `.ci/run`).
-const SEEDS_DEFAULT: u64 = 1_000;
+/// Default number of seeds, for an unoptimized build. `cargo xtask simulate` and `cargo xtask test
+/// --real` raise it through `SEEDS_USUAL`.
+const SEEDS_DEFAULT: u64 = 30;
 /// Runs with at least this many seeds must also meet the coverage minimums. The rarest status
 /// transition occurs about once in 600 seeds.
 const COVERAGE_SEEDS_MIN: u64 = 4_000;

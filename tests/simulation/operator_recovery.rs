@@ -380,7 +380,8 @@ fn suggested_commands_recover_from_every_final_state() {
     let mut situations = std::collections::BTreeMap::<&str, u64>::new();
     for seed in (from..from + count).chain(REGRESSION_SEEDS) {
         let mut world = simulate(seed, false);
-        if world.oracle.has_violation() {
+        if let Some(violation) = world.oracle.violation() {
+            failed.push((seed, None, format!("{violation:?} before the recovery")));
             continue;
         }
         let waits = explain_on_leader(&mut world).unwrap_or_default();

@@ -21,8 +21,9 @@ use moves::{FaultKind, Move};
 
 use self::model::{Model, Setup};
 
-/// Default limit on the states of one exploration. The `STATES` variable overrides it.
-const DEFAULT_STATE_LIMIT: u64 = 8_000;
+/// An exploration that finds more states fails, before it runs out of memory. The `STATES` variable
+/// overrides the limit.
+const DEFAULT_STATE_LIMIT: u64 = 1_000_000;
 
 /// Statistics of one exploration.
 #[derive(Debug)]
@@ -30,14 +31,12 @@ struct ExplorationStats {
     states: usize,
     moves: usize,
     depth: usize,
-    /// Every reachable state was visited within the limit.
-    exhausted: bool,
     /// Number of settled states for each plan status.
     settled_by_status: BTreeMap<String, usize>,
 }
 
-/// Visits every state reachable with at most `max_faults` faults of these kinds, up to the state
-/// limit. The search is breadth-first, so a violation is reported with a shortest path.
+/// Visits every state reachable with at most `max_faults` faults of these kinds. The search is
+/// breadth-first, so a violation is reported with a shortest path.
 fn explore(setup: Setup, kinds: &[FaultKind], max_faults: u8) -> Result<ExplorationStats, String> {
     let states_max =
         aegis_updates_testbed::simulation::env_number("STATES", DEFAULT_STATE_LIMIT) as usize;
@@ -51,7 +50,6 @@ fn explore(setup: Setup, kinds: &[FaultKind], max_faults: u8) -> Result<Explorat
         states: 1,
         moves: 0,
         depth: 0,
-        exhausted: true,
         settled_by_status: BTreeMap::new(),
     };
     while let Some((model, fingerprint, depth)) = queue.pop_front() {
@@ -67,8 +65,9 @@ fn explore(setup: Setup, kinds: &[FaultKind], max_faults: u8) -> Result<Explorat
             }
         }
         if parents.len() >= states_max {
-            stats.exhausted = false;
-            continue;
+            return Err(format!(
+                "the search is incomplete after {states_max} states; raise STATES"
+            ));
         }
         for next_move in model.moves(kinds, max_faults) {
             let mut next = model.clone();
@@ -127,21 +126,15 @@ fn max_faults() -> u8 {
 fn every_interleaving_completes_without_faults() {
     let stats = explore_and_report("a good release", Setup::default(), &[], 0);
     let final_statuses: Vec<_> = stats.settled_by_status.keys().map(String::as_str).collect();
-    assert!(
-        stats.exhausted && final_statuses == ["Completed"],
-        "{stats:?}"
-    );
+    assert!(final_statuses == ["Completed"], "{stats:?}");
 }
 
 #[test]
+#[ignore = "a long search: cargo xtask test --real"]
 fn good_release_is_safe_with_a_fault_anywhere() {
     let mut final_statuses = BTreeSet::new();
     for kind in FaultKind::ALL {
         let stats = explore_and_report("a good release", Setup::default(), &[kind], max_faults());
-        // Lagging members and delayed decisions produce more states than CI has time for.
-        let is_coverage_sufficient =
-            stats.exhausted || kind == FaultKind::Lateness || max_faults() > 1;
-        assert!(is_coverage_sufficient, "{kind:?}: {stats:?}");
         final_statuses.extend(stats.settled_by_status.into_keys());
     }
     assert_eq!(
@@ -153,6 +146,7 @@ fn good_release_is_safe_with_a_fault_anywhere() {
 /// The release fails on host 0. That is the original leader and is updated second, so its successor
 /// must roll back both nodes.
 #[test]
+#[ignore = "a long search: cargo xtask test --real"]
 fn bad_release_never_completes_with_a_fault_anywhere() {
     let setup = Setup {
         bad_host: Some(0),
