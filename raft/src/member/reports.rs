@@ -12,7 +12,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join};
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -44,10 +44,11 @@ pub(super) struct Reporter {
 impl Reporter {
     pub(super) async fn run(self, mut stopped: watch::Receiver<bool>) {
         let mut participation = self.participation.subscribe();
+        let reporting = try_join(self.verify_then_report(), self.recheck_restored_peers());
         let task = async {
             tokio::select! {
                 _ = participation.wait_for(|state| state.is_excluded()) => {}
-                ended = self.verify_then_report() => tracing::debug!(?ended, "stopped sending progress reports because the Raft store is closed"),
+                ended = reporting => tracing::debug!(?ended, "stopped sending progress reports because the Raft store is closed"),
             }
             self.raft.runtime_config().elect(false);
             if self.disk.diverged_at().is_none() {
@@ -101,6 +102,22 @@ impl Reporter {
                 && !self.disk.has_unreported_entries()
                 && metrics.changed().await.is_ok()
             {}
+        }
+    }
+
+    /// Periodically asks the members that are marked as restored whether they still are.
+    ///
+    /// Their own reports cannot always clear the mark. A report from the old copy can arrive after
+    /// the current store is back, and a vote can deliver a new number before the report does.
+    async fn recheck_restored_peers(&self) -> io::Result<()> {
+        loop {
+            sleep(REPORT_INTERVAL).await;
+            let mut peers = self.disk.history_view().restored;
+            peers.retain(|id| self.current_membership().membership.contains(*id));
+            if !peers.is_empty() {
+                let number = self.disk.current_report().await?;
+                self.exchange(number, peers).await?;
+            }
         }
     }
 
@@ -163,7 +180,7 @@ impl Reporter {
         peers: BTreeSet<u64>,
     ) -> io::Result<BTreeMap<u64, ReportResponse>> {
         let store = &self.exclusion().describe()?;
-        let restored_before = self.disk.history_view().restored;
+        let notices = self.disk.restore_notices();
         let requests = peers.into_iter().map(|id| async move {
             let response = self
                 .network
@@ -175,10 +192,8 @@ impl Reporter {
         let highest = responses.values().map(|response| response.number).max();
         let highest = highest.unwrap_or(0);
         for (id, response) in &responses {
-            // A response can be older than the news of a restore that arrived in the meantime.
-            if response.store.is_outdated || restored_before.contains(id) {
-                self.disk.set_peer_restored(*id, response.store.is_outdated);
-            }
+            self.disk
+                .record_report_response(*id, response.store.is_outdated, &notices);
             self.exclusion().compare(*id, &response.store, highest)?;
         }
         self.exclusion().update(highest)?;

@@ -157,9 +157,16 @@ async fn start_core(
         .map_err(|error| fatal(&error))?;
     let log = store.log();
     let (member, config) = (store.identity().member, Arc::new(config));
-    Raft::new(member, config, network.clone(), log, state)
+    let raft = Raft::new(member, config, network.clone(), log, state)
         .await
-        .map_err(|error| fatal(&error))
+        .map_err(|error| fatal(&error))?;
+    // The metrics have an empty membership until the core's task first runs. A member that read
+    // them would pass the check for a restored store without asking any peer, and would reject its
+    // peers as removed. The core publishes its metrics before it handles this request.
+    raft.with_raft_state(|_| ())
+        .await
+        .map_err(|error| fatal(&error))?;
+    Ok(raft)
 }
 
 /// Returns how long a leader without a quorum pauses its messages, so that the others can elect a

@@ -1,5 +1,6 @@
 //! Compares this member's applied history with a peer's, and stores the mark that they differ.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{MutexGuard, PoisonError};
 
@@ -27,7 +28,11 @@ pub(super) struct Comparison {
     history: History,
     /// Only `diverged_at` is stored. The peers report the rest again after a restart.
     view: HistoryView,
+    notices: RestoreNotices,
 }
+
+/// How many times each peer has reported that it was restored.
+type RestoreNotices = BTreeMap<u64, u64>;
 
 impl Comparison {
     pub(super) fn load(
@@ -42,7 +47,16 @@ impl Comparison {
                 .map(|mark| mark.index),
             ..HistoryView::default()
         };
-        Ok(Self { history, view })
+        Ok(Self {
+            history,
+            view,
+            notices: RestoreNotices::new(),
+        })
+    }
+
+    fn mark_restored(&mut self, peer: u64) {
+        self.view.restored.insert(peer);
+        *self.notices.entry(peer).or_default() += 1;
     }
 }
 
@@ -76,11 +90,23 @@ impl Disk {
         self.comparison().view.diverged_at
     }
 
-    pub(crate) fn set_peer_restored(&self, peer: u64, is_restored: bool) {
+    pub(crate) fn restore_notices(&self) -> RestoreNotices {
+        self.comparison().notices.clone()
+    }
+
+    /// Notes whether `peer` was restored, according to its response. `before` is the result of
+    /// `restore_notices` from before the request. A notice that arrived since then may be newer than
+    /// the response, so the mark stays.
+    pub(crate) fn record_report_response(
+        &self,
+        peer: u64,
+        is_restored: bool,
+        before: &RestoreNotices,
+    ) {
         let mut comparison = self.comparison();
         if is_restored {
-            comparison.view.restored.insert(peer);
-        } else {
+            comparison.mark_restored(peer);
+        } else if comparison.notices.get(&peer) == before.get(&peer) {
             comparison.view.restored.remove(&peer);
         }
     }
@@ -96,7 +122,7 @@ impl Disk {
         let mut comparison = self.comparison();
         let previous = self.record_peer_report(peer, number)?;
         if is_restored {
-            comparison.view.restored.insert(peer);
+            comparison.mark_restored(peer);
         } else if number > previous {
             comparison.view.restored.remove(&peer);
         }
@@ -161,16 +187,33 @@ mod tests {
     use crate::fatal::Fatal;
     use crate::store::{Identity, Presence};
 
-    #[test]
-    fn mark_of_another_incarnation_is_ignored() {
-        let directory = tempfile::tempdir().unwrap();
+    fn open(directory: &tempfile::TempDir) -> Store {
         let identity = Identity {
             cluster: "test".to_owned(),
             member: 1,
             incarnation: 1,
         };
         let fatal = Fatal::new(|reason| panic!("{reason}"));
-        let store = Store::open(directory.path(), identity, Presence::MayBeNew, fatal).unwrap();
+        Store::open(directory.path(), identity, Presence::MayBeNew, fatal).unwrap()
+    }
+
+    #[test]
+    fn late_response_does_not_hide_a_second_restore() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = open(&directory).disk;
+        disk.record_report_request(2, 1, true).unwrap();
+        let before = disk.restore_notices();
+        disk.record_report_request(2, 1, true).unwrap();
+        disk.record_report_response(2, false, &before);
+        assert_eq!(disk.history_view().restored, [2].into());
+        disk.record_report_response(2, false, &disk.restore_notices());
+        assert!(disk.history_view().restored.is_empty());
+    }
+
+    #[test]
+    fn mark_of_another_incarnation_is_ignored() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = open(&directory);
         store.disk.mark_diverged(7).unwrap();
         for (incarnation, expected) in [(1, Some(7)), (2, None)] {
             let loaded = Comparison::load(&store.disk.database, History::default(), incarnation);

@@ -16,9 +16,12 @@ use aegis_updates_raft::fatal::Fatal;
 use aegis_updates_raft::network::{FaultAction, Faults, MessageKind};
 use aegis_updates_raft::store::{Identity, Presence, Store};
 use aegis_updates_raft::view::{Participation, Role};
+use http::{Request, StatusCode};
+use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
+use crate::network::cluster_with_faults;
 use crate::support::{
     Host, LONG_TIMEOUT, TestCluster, assert_converged, eventually, identity, put, wait_until_leader,
 };
@@ -184,11 +187,12 @@ async fn late_report_does_not_hide_a_restored_member() {
     let late_report = Arc::new(LateReport::default());
     let mut cluster = TestCluster::new();
     cluster.faults = Some(late_report.clone());
-    let [first, second, third] = <[Host; 3]>::try_from(cluster.form(3).await).ok().unwrap();
+    let [first, mut second, third] = <[Host; 3]>::try_from(cluster.form(3).await).ok().unwrap();
     assert_converged(&[&first, &second, &third]).await;
     let backup = copy_of(&cluster.store_dir(2));
     put_via_leader(&[&first], "admin", "revoked").await;
     assert_converged(&[&first, &second, &third]).await;
+    restart_and_report(&mut cluster, &mut second).await;
     second.member.shutdown().await;
     let current = copy_of(&cluster.store_dir(2));
     late_report.0.store(true, Ordering::SeqCst);
@@ -207,6 +211,122 @@ async fn late_report_does_not_hide_a_restored_member() {
     })
     .await;
     shut_down(&[&first, &second, &third]).await;
+}
+
+/// A member that saw no membership would pass the startup check without asking any peer. On this
+/// single-threaded runtime, the Raft core runs only if `Member::start` waits for it.
+#[tokio::test]
+async fn membership_is_loaded_before_the_startup_check() {
+    let mut cluster = TestCluster::new();
+    let hosts = cluster.form(2).await;
+    assert_converged(&[&hosts[0], &hosts[1]]).await;
+    hosts[1].member.shutdown().await;
+    let second = cluster.start(2).await;
+    assert_eq!(second.member.view().voters, [1, 2].into());
+    shut_down(&[&hosts[0], &second]).await;
+}
+
+/// The process that ran on the old copy sent a report, which arrives after the current store is back.
+#[tokio::test(flavor = "multi_thread")]
+async fn late_report_does_not_leave_a_current_member_marked() {
+    let (mut cluster, faults, mut hosts) = cluster_with_faults().await;
+    // Afterwards, neither member has anything new to report.
+    for id in [3, 2] {
+        restart_and_report(&mut cluster, &mut hosts[id - 1]).await;
+    }
+    faults.set(Some(|_, _, kind| match kind {
+        MessageKind::Report => FaultAction::Refuse,
+        _ => FaultAction::Pass,
+    }));
+    send_old_report(&hosts[1], 3, true).await;
+    assert_eq!(hosts[2].member.history().restored, [2].into());
+    faults.set(None);
+    eventually("member 3 knows that member 2 is current", || {
+        hosts[2].member.history().restored.is_empty()
+    })
+    .await;
+}
+
+/// Member 3 never sees the number rise in a report, as if a vote had delivered that number first.
+#[tokio::test(flavor = "multi_thread")]
+async fn current_store_is_recognized_without_a_higher_report() {
+    let (mut cluster, faults, mut hosts) = cluster_with_faults().await;
+    let backup = copy_of(&cluster.store_dir(2));
+    put_via_leader(&[&hosts[0]], "admin", "revoked").await;
+    assert_converged(&[&hosts[0], &hosts[1], &hosts[2]]).await;
+    for id in [2, 3] {
+        restart_and_report(&mut cluster, &mut hosts[id - 1]).await;
+    }
+    hosts[1].member.shutdown().await;
+    let current = copy_of(&cluster.store_dir(2));
+    let second = restore_and_start(&mut cluster, 2, &backup).await;
+    let is_marked = || hosts[2].member.history().restored.contains(&2);
+    eventually("member 3 knows that member 2 was restored", is_marked).await;
+    second.member.shutdown().await;
+    faults.set(Some(|from, to, kind| match (from, to, kind) {
+        (2, 3, MessageKind::Report) => FaultAction::Refuse,
+        _ => FaultAction::Pass,
+    }));
+    let second = restore_and_start(&mut cluster, 2, &current).await;
+    wait_for_participation(&second, Participation::Full).await;
+    eventually("member 3 knows that member 2 is current", || !is_marked()).await;
+}
+
+/// Sends a report with the lowest number, and returns the number that `witness` holds for `sender`.
+async fn send_old_report(sender: &Host, witness: u64, is_outdated: bool) -> u64 {
+    #[derive(Default, Serialize)]
+    struct StoreReport {
+        history: Vec<()>,
+        diverged_at: Option<u64>,
+        is_outdated: bool,
+    }
+    #[derive(Serialize)]
+    struct ReportRequest {
+        number: u64,
+        store: StoreReport,
+    }
+    #[derive(Deserialize)]
+    struct ReportResponse {
+        number: u64,
+    }
+    let store = StoreReport {
+        is_outdated,
+        ..StoreReport::default()
+    };
+    let body = rmp_serde::to_vec_named(&ReportRequest { number: 0, store }).unwrap();
+    let request = Request::post("/raft/v1/report").body(body.into()).unwrap();
+    let client = sender.member.peer_client();
+    let response = client
+        .request(witness, request, LONG_TIMEOUT)
+        .await
+        .unwrap();
+    assert_eq!(response.status(), StatusCode::OK);
+    let response: ReportResponse = rmp_serde::from_slice(response.body()).unwrap();
+    response.number
+}
+
+/// Restarts one of members 1 to 3, and waits until the other two hold a higher report number for it
+/// than either did when it stopped. A member retries its first report, but not the one at shutdown.
+async fn restart_and_report(cluster: &mut TestCluster, host: &mut Host) {
+    let id = host.member.id();
+    let witnesses = (1..=3).filter(|witness| *witness != id);
+    host.member.shutdown().await;
+    let mut previous = 0;
+    for witness in witnesses.clone() {
+        previous = previous.max(send_old_report(host, witness, false).await);
+    }
+    *host = cluster.start(id).await;
+    wait_for_participation(host, Participation::Full).await;
+    let reported = async {
+        for witness in witnesses {
+            while send_old_report(host, witness, false).await <= previous {
+                sleep(Duration::from_millis(10)).await;
+            }
+        }
+    };
+    timeout(LONG_TIMEOUT, reported)
+        .await
+        .expect("both witnesses receive the report");
 }
 
 /// Makes progress reports fail while the flag is set. Members send these reports so that their
