@@ -8,7 +8,6 @@ use std::time::Duration;
 use openraft::{Instant, RaftMetrics, ServerState};
 
 use crate::application::{Membership, Node};
-use crate::network::is_sole_voter_leader;
 use crate::types::{Types, from_raft};
 
 /// This member's Raft status at one point in time. Creating it copies the metrics and sends no
@@ -166,6 +165,12 @@ impl ConsensusView {
             nodes: self.nodes.clone(),
         }
     }
+}
+
+/// Returns whether this member is the leader and the only voter, and therefore needs no acknowledgements.
+fn is_sole_voter_leader(metrics: &RaftMetrics<Types>) -> bool {
+    let mut voters = metrics.membership_config.voter_ids();
+    metrics.state.is_leader() && voters.all(|id| id == metrics.id)
 }
 
 impl fmt::Display for Participation {

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::{ChangeMembers, RaftMetrics};
 use tokio::time::{Instant, timeout_at};
 
 use super::Member;
@@ -163,6 +163,7 @@ impl Member {
         retain: bool,
         deadline: Instant,
     ) -> Result<(), MembershipError> {
+        self.wait_for_first_commit(deadline).await;
         let changed = timeout_at(deadline, self.0.raft.change_membership(change, retain)).await;
         let index = match changed {
             Err(_) => return Err(MembershipError::Unknown),
@@ -170,6 +171,19 @@ impl Member {
             Ok(Err(error)) => return Err(self.map_change_error(error)),
         };
         self.wait_committed(index, deadline).await
+    }
+
+    /// Gives a new leader one election timeout to commit an entry of its own term. openraft rejects
+    /// membership changes until then.
+    async fn wait_for_first_commit(&self, deadline: Instant) {
+        let limit = Duration::from_millis(self.0.timing.election_max_ms);
+        let is_ready = |metrics: &RaftMetrics<Types>| {
+            let applied_term = metrics.last_applied.map(|log_id| log_id.leader_id.term);
+            !metrics.state.is_leader() || applied_term == Some(metrics.current_term)
+        };
+        let wait = self.0.raft.wait(Some(limit));
+        // After a failed wait, the change itself returns the error.
+        let _ = timeout_at(deadline, wait.metrics(is_ready, "first commit")).await;
     }
 
     /// Waits until the membership at `index` is committed, so that the next change can start.
@@ -210,9 +224,10 @@ impl Member {
         match error {
             ClientWriteError::ForwardToLeader(_) => MembershipError::NotLeader,
             ClientWriteError::LogEntryDiscarded(_) => MembershipError::Unknown,
-            ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
-                MembershipError::InProgress
-            }
+            ClientWriteError::ChangeMembershipError(
+                ChangeMembershipError::InProgress(_)
+                | ChangeMembershipError::UncommittedLeaderLog(_),
+            ) => MembershipError::InProgress,
             other => MembershipError::Refused(other.to_string()),
         }
     }

@@ -6,7 +6,7 @@
 //! caller does that.
 //!
 //! Three background tasks run beside the listener. `monitor` watches the core and the disk, `pulse`
-//! drives heartbeats and elections, and `reports` detects a store that was restored from an old
+//! decides when to hold elections, and `reports` detects a store that was restored from an old
 //! copy.
 
 mod error;
@@ -218,7 +218,7 @@ impl Member {
         self.send_final_report(disk.clone()).await;
         // This fails only if all tasks have already exited.
         let _ = self.0.stop.send(true);
-        if let Err(error) = self.0.raft.shutdown().await {
+        if let Err(error) = self.0.raft.try_shutdown().await {
             tracing::error!(%error, "the Raft core did not stop cleanly");
         }
         let tasks =

@@ -1,14 +1,11 @@
-//! Drives heartbeats and decides when a follower may start an election. It adds three things to
-//! openraft's own timer.
+//! Decides when a member may start an election. It keeps openraft's election timer disabled unless
+//! the member is `Participation::Full`, and adds two things to that timer.
 //!
-//! - **Low idle cost.** openraft's timer ticks about five times per heartbeat interval on every
-//!   member. This task disables it on the leader, where it triggers the heartbeats itself, and on a
-//!   follower that is in contact with the leader.
 //! - **An adaptive election timeout.** openraft's timeout is fixed, so late heartbeats on a busy
 //!   host would cause repeated elections. A follower enables the timer only after
 //!   `LeaderContact::election_timeout`, which grows with the recent gaps between the leader's
-//!   messages. This relies on `tick(false)` also suspending elections. When that timeout expires, the
-//!   followers campaign in turn at once, and openraft's random timeout is only the fallback.
+//!   messages. When that timeout expires, the followers campaign in turn at once, and openraft's
+//!   random timeout is only the fallback.
 //! - **Fast failover when the leader's process exits.** The leader's connections close and its host
 //!   refuses new ones. The followers then drop their leader leases and campaign in turn, without
 //!   waiting for the timeout. One follower that wrongly suspects the leader cannot depose it,
@@ -75,7 +72,7 @@ impl ElectionDriver {
     }
 
     async fn run(self) {
-        let mut role = self.raft.server_metrics();
+        let mut participation = self.participation.subscribe();
         let mut was_overdue = false;
         loop {
             let is_overdue = self.is_leader_overdue();
@@ -84,11 +81,10 @@ impl ElectionDriver {
             {
                 self.campaign(leader).await;
             }
-            let delay = self.tick().await;
+            let delay = self.switch_election_timer();
             tokio::select! {
                 () = self.leader_contact.disconnected() => self.check_leader_exit().await,
-                // A new leader sends a heartbeat immediately: it rejects writes until a quorum has responded.
-                Ok(()) = role.changed() => {}
+                Ok(()) = participation.changed() => {}
                 () = sleep(delay) => {}
             }
         }
@@ -174,21 +170,22 @@ impl ElectionDriver {
         timeout(time_limit, new_term).await.is_ok()
     }
 
-    /// Sends a heartbeat (leader) or switches the election timer (follower). Returns the delay until the next call.
-    async fn tick(&self) -> Duration {
+    /// Enables openraft's election timer unless another member is an active leader, and returns the
+    /// delay until the next call. A leader needs the timer to recover from a failed transfer.
+    fn switch_election_timer(&self) -> Duration {
         let heartbeat = Duration::from_millis(self.timing.heartbeat_ms);
-        let runtime_config = self.raft.runtime_config();
-        if self.raft.metrics().borrow_watched().state == ServerState::Leader {
-            runtime_config.tick(false);
-            // This fails only if the core has stopped, which the monitor handles.
-            let _ = self.raft.trigger().heartbeat().await;
-            return heartbeat;
-        }
         // Treat zero as expired. Sleeping for zero would loop without letting a simulated clock advance.
         let remaining = self
             .time_until_election()
             .filter(|remaining| !remaining.is_zero());
-        runtime_config.tick(remaining.is_none());
+        // Hold the borrow, so that the timer is not enabled just after the member was excluded.
+        let participation = self.participation.borrow();
+        let is_enabled = remaining.is_none() && *participation == Participation::Full;
+        let runtime_config = self.raft.runtime_config();
+        // Setting the switch wakes the core, even if the value is the same.
+        if runtime_config.is_elect_enabled() != is_enabled {
+            runtime_config.elect(is_enabled);
+        }
         remaining.unwrap_or(heartbeat)
     }
 }

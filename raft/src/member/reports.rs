@@ -50,6 +50,7 @@ impl Reporter {
                 _ = participation.wait_for(|state| state.is_excluded()) => {}
                 ended = reporting => tracing::debug!(?ended, "stopped sending progress reports because the Raft store is closed"),
             }
+            // `pulse` does this too, but only after its current campaign.
             self.raft.runtime_config().elect(false);
             if self.disk.diverged_at().is_none() {
                 let outdated = async { tokio::join!(self.announce(), self.fail_if_leader()) };
@@ -72,8 +73,7 @@ impl Reporter {
         }
     }
 
-    /// Waits for the startup check to pass and enables elections, then reports whenever the log has
-    /// changed.
+    /// Waits for the startup check to pass, then reports whenever the log has changed.
     async fn verify_then_report(&self) -> io::Result<()> {
         let mut record = self.current_membership();
         while !self.verify_with_peers(&mut record).await? {
@@ -89,9 +89,7 @@ impl Reporter {
             };
             was_verifying
         };
-        if self.participation.send_if_modified(mark_full) {
-            self.raft.runtime_config().elect(true);
-        }
+        self.participation.send_if_modified(mark_full);
         let mut delivered = BTreeMap::new();
         let mut metrics = self.raft.metrics();
         loop {

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
 use tokio::sync::watch;
@@ -67,11 +66,6 @@ impl Member {
         .map_err(|error| StartError::Credentials(error.to_string()))?;
         let raft = start_core(config, &transport.network, &store, application).await?;
         let timing = settings.timing;
-        let quiet_period = Duration::from_millis(quiet_period_ms(timing));
-        let lease = Duration::from_millis(timing.election_max_ms);
-        transport
-            .network
-            .enable_quiet_periods(&raft, lease, quiet_period);
 
         // Start the peer listener. The member stays in `Verifying`, and does not vote, until its
         // peers confirm that its store was not restored from an old copy.
@@ -93,7 +87,7 @@ impl Member {
         let router = Arc::new(Router::new(&cluster_name, routes, handler, join_filter));
         let server_task =
             tokio::spawn(serve(listener, transport.acceptor, router, stopped.clone()));
-        // Start the background tasks: heartbeats and elections, the check for a restored store, and
+        // Start the background tasks: elections, the check for a restored store, and
         // the monitor of the core and the disk.
         let reporter = Reporter {
             raft: raft.clone(),
@@ -184,14 +178,13 @@ fn config(cluster: &str, settings: &Settings) -> Result<Config, StartError> {
         election_timeout_min: timing.election_min_ms,
         election_timeout_max: timing.election_max_ms,
         enable_pre_vote: Some(true),
-        // `member::reports` enables elections once the peers confirm that this store is not
+        // `member::pulse` enables elections once the peers confirm that this store is not
         // outdated.
         enable_elect: false,
-        // A restarted leader must win a new election instead of resuming its old term. The entry
-        // that opens the new term records how long nothing was committed, which is how the
-        // application detects a past loss of quorum.
+        // Otherwise a restarted leader would campaign at once, regardless of `enable_elect`, with a
+        // store that its peers have not checked.
         enable_leader_restore: Some(false),
-        // A leader without a quorum pauses for this long at a time. Otherwise its heartbeats would
+        // A leader without a quorum pauses for this long at a time. Otherwise its messages would
         // keep a connected majority from electing a new leader.
         quorum_loss_probe_interval: Some(quiet_period_ms(*timing)),
         install_snapshot_timeout: SNAPSHOT_TIMEOUT_MS,
@@ -200,7 +193,7 @@ fn config(cluster: &str, settings: &Settings) -> Result<Config, StartError> {
         snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshots.entries),
         max_in_snapshot_log_to_keep: snapshots.keep,
         purge_batch_size: (snapshots.keep / 16).max(1),
-        backoff: BACKOFF.to_owned(),
+        backoff: Some(BACKOFF.to_owned()),
         ..Config::default()
     };
     config

@@ -1,5 +1,5 @@
-//! Leadership transfer. openraft cannot abort a transfer once it has started, so this module first
-//! checks that the target is a voter, is reachable and has the whole log.
+//! Leadership transfer. A failed transfer blocks writes until the next election, so this module
+//! first checks that the target is a voter, is reachable and has the whole log.
 
 use std::time::Duration;
 

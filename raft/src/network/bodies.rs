@@ -120,7 +120,7 @@ fn request_samples(vote: Vote, records: &[EntryRecord]) -> io::Result<Vec<(u8, V
     let vote_request = VoteRequest {
         vote,
         last_log_id: last,
-        leadership_transfer: true,
+        leadership_transfer_from: Some(Vote::new_committed(2, 2)),
     };
     let entries = records.iter().cloned().map(Entry::try_from);
     let append = AppendEntriesRequest {
@@ -176,7 +176,9 @@ fn round_trip<T: Serialize + DeserializeOwned>(body: &[u8]) -> io::Result<Vec<u8
 
 fn vote(body: &[u8]) -> io::Result<Vec<u8>> {
     let request: WireVoteRequest = decode("message", body)?;
-    encode(&WireVoteRequest::from(VoteRequest::<Types>::from(request)))
+    // A voter that follows the leader of the preceding term keeps the transfer flag.
+    let current = Vote::new_committed(request.vote.term.saturating_sub(1), 2);
+    encode(&WireVoteRequest::from(request.into_request(current.into())))
 }
 
 fn append(body: &[u8]) -> io::Result<Vec<u8>> {

@@ -1,5 +1,5 @@
 //! Implements openraft's network traits, which send Raft RPCs to other members. Every call has a
-//! timeout, because a hung call can block the Raft core (openraft's main task).
+//! timeout, because openraft does not cancel a hung call and would stop contacting that member.
 //!
 //! The RPCs also carry *report numbers*. Each member increments its own number as it writes, and
 //! its peers store the highest that they have seen. A member that learns that a peer has a higher
@@ -21,10 +21,9 @@ use openraft::network::{
     RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential,
 };
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::storage::Snapshot;
 use openraft::vote::RaftLeaderId;
 use openraft::{LogIdOptionExt, OptionalSend};
 use serde::Serialize;
@@ -36,7 +35,6 @@ use super::dialer::{CallError, Dialer};
 use super::faults::MessageKind;
 use super::matched::MatchedIndexes;
 use super::piggyback::skip_commit_only_requests;
-use super::quiet::QuietPeriods;
 use super::reachability::Reachability;
 use super::wire::{self, AppendResponse, ChunkResponse, InstallResponse};
 use crate::application::Node;
@@ -44,13 +42,13 @@ use crate::encoding::{decode, encode};
 use crate::history::History;
 use crate::platform::run_blocking;
 use crate::store::{Chunk, Disk, HostClock, SnapshotFile, verify};
-use crate::types::{CommittedLeaderId, SnapshotMetaRecord, Types, Vote};
+use crate::types::{Snapshot, SnapshotMetaRecord, Types, Vote};
 
 /// The size of one snapshot chunk: small enough to hold in memory, and large enough to saturate a
 /// link.
 const CHUNK_BYTES: usize = 1 << 20;
 
-type AppendResults<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
+type AppendResults<'s> = BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>;
 
 /// The factory for `PeerLink`s, and the state that they share.
 #[derive(Clone)]
@@ -61,8 +59,6 @@ pub(crate) struct Network {
     pub(super) anonymous_join: bool,
     /// The address that this member announces to its peers.
     pub(super) advertised: Option<Arc<str>>,
-    /// The periods in which a leader without a quorum pauses replication.
-    pub(super) quiet: Arc<QuietPeriods>,
     /// The timeout for a replication request.
     ///
     /// openraft's own timeout is one heartbeat interval, which a distant follower or one with a
@@ -126,17 +122,13 @@ impl RaftNetworkV2<Types> for PeerLink {
         &mut self,
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        if self.lane == Lane::Append && self.network.quiet.is_quiet() {
-            let reason =
-                "no quorum: replication is paused so that the other members can elect a leader";
-            return Err(RPCError::Unreachable(Unreachable::from_string(reason)));
-        }
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let (kind, time_limit) = match self.lane {
             Lane::Heartbeat => (MessageKind::Heartbeat, option.soft_ttl()),
             _ => (MessageKind::Append, self.network.append_timeout),
         };
         let sent_append = self.describe_append(&request);
+        let (previous, last) = (request.prev_log_id, request.last_log_id());
         let mut history = self.history();
         if std::mem::take(&mut self.is_compared) {
             history = history.newest();
@@ -162,7 +154,10 @@ impl RaftNetworkV2<Types> for PeerLink {
             .await?;
         self.is_compared = true;
         self.check_append_response(&sent_append, &response)?;
-        Ok(response.into())
+        response.into_result(previous, last).ok_or_else(|| {
+            let reason = "the member's response does not match the replication request";
+            RPCError::Unreachable(Unreachable::from_string(reason))
+        })
     }
 
     fn stream_append<'s, S>(
@@ -223,7 +218,7 @@ impl RaftNetworkV2<Types> for PeerLink {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<CommittedLeaderId, u64, Node, SnapshotFile>,
+        snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {

@@ -24,7 +24,6 @@ mod leader_contact;
 mod matched;
 mod peer;
 mod piggyback;
-mod quiet;
 mod reachability;
 mod removals;
 mod routes;
@@ -52,14 +51,13 @@ pub(crate) use self::leader_contact::LeaderContact;
 pub use self::peer::{
     JoinError, PeerClient, PeerError, accepts_as_member, member_at, request_join,
 };
-pub(crate) use self::quiet::is_sole_voter_leader;
 pub(crate) use self::routes::{Routes, local_read_index};
 pub(crate) use self::server::{Router, serve};
 pub use self::wire::JOIN;
 pub(crate) use self::wire::{ReadIndexResponse, ReportResponse};
 use crate::pki::{self, CertIdentity, Credentials};
 use crate::store::Disk;
-use crate::types::{MembershipRecord, Raft};
+use crate::types::MembershipRecord;
 
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
@@ -127,7 +125,6 @@ impl Transport {
                 acceptor: acceptor.clone(),
                 anonymous_join,
                 advertised: advertised.map(Arc::from),
-                quiet: Arc::default(),
                 append_timeout,
                 matched: Arc::default(),
                 reachability: Arc::default(),
@@ -156,13 +153,6 @@ impl Router {
 }
 
 impl Network {
-    /// Makes replication pause whenever a leader without a quorum pauses its heartbeats. Once
-    /// `lease` has expired, such a leader alternates between pausing and sending, each for `phase`.
-    /// See `quiet`.
-    pub(crate) fn enable_quiet_periods(&self, raft: &Raft, lease: Duration, phase: Duration) {
-        self.quiet.configure(raft.metrics(), lease, phase);
-    }
-
     pub(crate) fn peer_client(&self) -> PeerClient {
         PeerClient {
             dialer: self.dialer.clone(),

@@ -17,7 +17,7 @@ use hyper::body::{Bytes, Incoming};
 use openraft::ReadPolicy;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::AppendError;
 use openraft::storage::Snapshot;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -253,7 +253,7 @@ impl Routes {
             .append_entries(request.try_into().map_err(malformed)?)
             .await
             .map_err(unavailable)?;
-        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+        if !matches!(response, Err(AppendError::HigherVote(_))) {
             self.leader_contact.record(leader);
         }
         encode_response(&wire::AppendResponse::from(response))
@@ -274,11 +274,16 @@ impl Routes {
         }
     }
 
+    fn current_vote(&self) -> VoteRecord {
+        self.raft.metrics().borrow_watched().vote.into()
+    }
+
     async fn vote(&self, sender: u64, body: &[u8]) -> HandlerResult {
         let request: wire::WireVoteRequest = decode_request(body)?;
         check_sender(sender, &request.vote)?;
         self.check_history(sender, &request.history)?;
-        let response = self.raft.vote(request.into()).await;
+        let request = request.into_request(self.current_vote());
+        let response = self.raft.vote(request).await;
         let response = response.map_err(unavailable)?;
         encode_response(&wire::WireVoteResponse::new(
             response,
@@ -290,7 +295,8 @@ impl Routes {
         let request: wire::WireVoteRequest = decode_request(body)?;
         check_sender(sender, &request.vote)?;
         self.check_history(sender, &request.history)?;
-        let response = self.raft.pre_vote(request.into()).await;
+        let request = request.into_request(self.current_vote());
+        let response = self.raft.pre_vote(request).await;
         // A pre-vote is not stored, so its response has no report number (0).
         let mut response = wire::WireVoteResponse::new(response.map_err(unavailable)?, 0);
         // Connect back to the candidate before granting a pre-vote. Members send their requests to

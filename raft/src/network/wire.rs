@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::lateness::SendTime;
 use crate::history::History;
 use crate::types::{
-    EntryRecord, LogId, LogIdRecord, MembershipRecord, SnapshotMetaRecord, Types, VoteRecord,
+    EntryRecord, LogId, LogIdRecord, MembershipRecord, SnapshotMetaRecord, Types, Vote, VoteRecord,
 };
 
 /// Paths with this prefix are reserved for Raft and never reach the application's handler.
@@ -214,29 +214,37 @@ impl From<VoteRequest<Types>> for WireVoteRequest {
         let VoteRequest {
             vote,
             last_log_id,
-            leadership_transfer,
+            leadership_transfer_from,
         } = request;
         Self {
             vote: vote.into(),
             last_log_id: to_record(last_log_id),
-            leadership_transfer,
+            leadership_transfer: leadership_transfer_from.is_some(),
             history: History::default(),
         }
     }
 }
 
-impl From<WireVoteRequest> for VoteRequest<Types> {
-    fn from(request: WireVoteRequest) -> Self {
-        let WireVoteRequest {
+impl WireVoteRequest {
+    /// Converts the request for a voter whose own vote is `current`.
+    ///
+    /// openraft needs the vote of the leader that authorized a transfer, but the message has only a
+    /// flag. The target campaigns in the term after that leader's, and a term has one leader. The
+    /// flag therefore overrides the voter's lease only if that lease is for the preceding term.
+    pub(super) fn into_request(self, current: VoteRecord) -> VoteRequest<Types> {
+        let Self {
             history: _,
             vote,
             last_log_id,
             leadership_transfer,
-        } = request;
-        Self {
+        } = self;
+        let is_authorized = leadership_transfer
+            && current.committed
+            && vote.term.checked_sub(1) == Some(current.term);
+        VoteRequest {
             vote: vote.into(),
             last_log_id: to_log_id(last_log_id),
-            leadership_transfer,
+            leadership_transfer_from: is_authorized.then(|| Vote::from(current)),
         }
     }
 }
@@ -332,28 +340,38 @@ impl TryFrom<AppendRequest> for AppendEntriesRequest<Types> {
     }
 }
 
-impl From<AppendEntriesResponse<Types>> for AppendResponse {
-    fn from(response: AppendEntriesResponse<Types>) -> Self {
-        match response {
-            AppendEntriesResponse::Success => Self::Success,
-            AppendEntriesResponse::PartialSuccess(last_accepted) => {
-                Self::Partial(to_record(last_accepted))
-            }
-            AppendEntriesResponse::Conflict => Self::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
+impl From<AppendResult<Types>> for AppendResponse {
+    fn from(result: AppendResult<Types>) -> Self {
+        match result {
+            // openraft accepts either all of a request's entries or none.
+            Ok(_) => Self::Success,
+            // Earlier releases could not decode a hint. Without one, the leader uses binary search.
+            Err(AppendError::Conflict { log_id: _, hint: _ }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote.into()),
         }
     }
 }
 
-impl From<AppendResponse> for AppendEntriesResponse<Types> {
-    fn from(response: AppendResponse) -> Self {
-        match response {
-            AppendResponse::Success => Self::Success,
-            AppendResponse::Partial(last_accepted) => {
-                Self::PartialSuccess(to_log_id(last_accepted))
+impl AppendResponse {
+    /// Converts the response to a request for the entries after `previous`, up to `last`. Returns
+    /// `None` if that request cannot have this response.
+    pub(super) fn into_result(
+        self,
+        previous: Option<LogId>,
+        last: Option<LogId>,
+    ) -> Option<AppendResult<Types>> {
+        match self {
+            Self::Success => Some(Ok(last)),
+            Self::Partial(accepted) => {
+                let accepted = to_log_id(accepted);
+                (previous..=last)
+                    .contains(&accepted)
+                    .then_some(Ok(accepted))
             }
-            AppendResponse::Conflict => Self::Conflict,
-            AppendResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
+            Self::Conflict => {
+                previous.map(|log_id| Err(AppendError::Conflict { log_id, hint: None }))
+            }
+            Self::HigherVote(vote) => Some(Err(AppendError::HigherVote(vote.into()))),
         }
     }
 }
@@ -418,7 +436,39 @@ impl From<TransferResponse> for TransferLeaderResponse<Types> {
 mod tests {
     use super::*;
     use crate::encoding::{decode, encode};
-    use crate::types::Vote;
+
+    #[test]
+    fn transfer_flag_applies_only_to_the_leader_of_the_preceding_term() {
+        let leader = Vote::new_committed(4, 2);
+        for (current, expected) in [
+            (leader, Some(leader)),
+            (Vote::new(4, 3), None),
+            (Vote::new_committed(3, 2), None),
+            (Vote::new_committed(5, 3), None),
+        ] {
+            let sent = WireVoteRequest::from(VoteRequest {
+                leadership_transfer_from: Some(leader),
+                ..VoteRequest::new(Vote::new(5, 1), None)
+            });
+            let received = sent.into_request(current.into());
+            assert_eq!(received.leadership_transfer_from, expected);
+        }
+    }
+
+    #[test]
+    fn append_response_outside_the_request_is_rejected() {
+        let id = |index| {
+            Some(LogIdRecord {
+                term: 1,
+                leader: 1,
+                index,
+            })
+        };
+        let (previous, last) = (to_log_id(id(2)), to_log_id(id(4)));
+        let partial = |index| AppendResponse::Partial(id(index)).into_result(previous, last);
+        assert_eq!([1, 4, 5].map(partial), [None, Some(Ok(last)), None]);
+        assert_eq!(AppendResponse::Conflict.into_result(None, last), None);
+    }
 
     #[test]
     fn vote_request_carries_the_released_transfer_flag() {
@@ -429,7 +479,7 @@ mod tests {
         }
         for leadership_transfer in [false, true] {
             let request = VoteRequest {
-                leadership_transfer,
+                leadership_transfer_from: leadership_transfer.then(|| Vote::new_committed(1, 2)),
                 ..VoteRequest::new(Vote::new(2, 1), None)
             };
             let bytes = encode(&WireVoteRequest::from(request)).unwrap();

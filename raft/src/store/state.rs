@@ -15,20 +15,20 @@ use aegis_updates_fail_point::fail_point;
 use futures_util::{Stream, TryStreamExt};
 use hyper::body::Bytes;
 use openraft::OptionalSend;
-use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapshot};
+use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use serde::{Deserialize, Serialize};
 
 use super::columns::{AFTER_ALL, JOURNAL, STATE, key};
 use super::disk::Disk;
 use super::snapshot::{Builder, SnapshotFile, install, state_rows};
 use crate::application::{
-    Application, Applied, Column, EntryContext, EntryKind, Node, RestoreError, Row, StoredRow,
+    Application, Applied, Column, EntryContext, EntryKind, RestoreError, Row, StoredRow,
 };
 use crate::history::History;
 use crate::platform::rocks::WriteBatch;
 use crate::platform::run_blocking;
 use crate::types::{
-    CommittedLeaderId, EntryRecord, LogId, MembershipRecord, PayloadRecord, SnapshotMeta,
+    EntryRecord, LogId, MembershipRecord, PayloadRecord, Snapshot, SnapshotMeta,
     SnapshotMetaRecord, StoredMembership, Types,
 };
 
@@ -300,9 +300,7 @@ impl RaftStateMachine<Types> for StateMachine {
         Ok(())
     }
 
-    async fn get_current_snapshot(
-        &mut self,
-    ) -> io::Result<Option<Snapshot<CommittedLeaderId, u64, Node, SnapshotFile>>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let Some(pointer) = self.disk.snapshot() else {
             return Ok(None);
         };

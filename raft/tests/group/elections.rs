@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use aegis_updates_raft::member::TransferError;
 use aegis_updates_raft::network::{FaultAction, MessageKind};
 use http::{Request, StatusCode};
 use hyper::body::Bytes;
@@ -52,6 +53,24 @@ async fn election_timeout_grows_after_a_heartbeat_gap() {
     assert!(
         waited >= ADAPTIVE_TIMEOUT_MAX,
         "member 3 campaigned after only {waited:?}"
+    );
+}
+
+/// Only the old leader can campaign, so it must abandon the transfer.
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_campaigns_after_a_lost_transfer() {
+    let (_cluster, faults, hosts) = cluster_with_faults().await;
+    faults.set(Some(|from, _, kind| match (from, kind) {
+        (_, MessageKind::TransferLeader) | (2 | 3, MessageKind::PreVote) => FaultAction::Refuse,
+        _ => FaultAction::Pass,
+    }));
+    let result = hosts[0].member.transfer_leader(2, LONG_TIMEOUT).await;
+    assert!(
+        matches!(
+            result,
+            Err(TransferError::OtherLeaderElected { leader: 1, .. })
+        ),
+        "{result:?}"
     );
 }
 

@@ -379,6 +379,22 @@ async fn leader_that_can_send_but_not_receive_is_replaced() {
     assert_converged(&[leader, &hosts[0], &hosts[1], &hosts[2]]).await;
 }
 
+/// Each retry of an unacknowledged entry would also keep the followers from starting an election.
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_that_cannot_receive_pauses_replication() {
+    let (_cluster, faults, hosts) = cluster_with_faults().await;
+    faults.set(Some(|_, to, _| match to {
+        1 => FaultAction::Drop,
+        _ => FaultAction::Pass,
+    }));
+    let write = hosts[0]
+        .member
+        .propose(support::payload("a", "2"), Duration::from_millis(100));
+    assert!(write.await.is_err());
+    let leader = wait_for_successor(&hosts).await;
+    put(leader, "a", "3").await.unwrap();
+}
+
 /// Pre-vote must keep an isolated member from raising its term and deposing the leader when it
 /// reconnects.
 #[tokio::test(flavor = "multi_thread")]

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
 use aegis_updates_fail_point::fail_point;
-use openraft::storage::{RaftSnapshotBuilder, Snapshot};
+use openraft::storage::RaftSnapshotBuilder;
 use tokio::sync::oneshot;
 
 use super::super::columns::{JOURNAL, META, STATE, key};
@@ -21,9 +21,7 @@ use crate::durable::sync_directory;
 use crate::encoding::decode;
 use crate::platform::rocks::{IteratorMode, WriteBatch};
 use crate::platform::{run_blocking, spawn_background};
-use crate::types::{CommittedLeaderId, Types};
-
-type BuiltSnapshot = Snapshot<CommittedLeaderId, u64, crate::application::Node, SnapshotFile>;
+use crate::types::{Snapshot, Types};
 
 /// A snapshot build that is running on a background thread.
 pub(crate) struct Builder {
@@ -68,7 +66,7 @@ impl Builder {
 impl RaftSnapshotBuilder<Types> for Builder {
     type SnapshotData = SnapshotFile;
 
-    async fn build_snapshot(&mut self) -> io::Result<BuiltSnapshot> {
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let stopped_error =
             || io::Error::other("the Raft snapshot builder stopped before it finished");
         let pointer = self
