@@ -9,7 +9,7 @@ use http::StatusCode;
 
 use crate::network::{get_from_member_1, outsider};
 use crate::support::{
-    CLUSTER, SHORT_TIMEOUT, TestCluster, assert_converged, credentials, eventually, now, payload,
+    CLUSTER, LONG_TIMEOUT, TestCluster, assert_converged, credentials, eventually, now, payload,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -63,7 +63,7 @@ async fn ca_rotation_under_load_locks_out_the_old_ca() {
         while !is_rotated.load(Ordering::Relaxed) {
             let write_result = hosts[0]
                 .member
-                .propose(payload("a", "1"), SHORT_TIMEOUT)
+                .propose(payload("a", "1"), LONG_TIMEOUT)
                 .await;
             write_result.expect("every write succeeds");
             let client = hosts[2].member.peer_client();

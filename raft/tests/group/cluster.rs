@@ -12,17 +12,16 @@ use aegis_updates_raft::member::{
     MembershipError, RaftSnapshotPolicy, TransferError, Unavailable, WriteError,
 };
 use aegis_updates_raft::view::Role;
-use tokio::time::Instant;
 
 use crate::support;
 use crate::support::{
-    LONG_TIMEOUT, SHORT_TIMEOUT, TestCluster, assert_converged, eventually, node, put,
+    LONG_TIMEOUT, TestCluster, assert_converged, assert_returns_by, eventually, node, put,
     wait_until_leader,
 };
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_was_away_catches_up() {
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     let mut hosts = cluster.form(3).await;
     put(&hosts[0], "a", "1").await.unwrap();
     let stopped = hosts.pop().unwrap();
@@ -45,12 +44,12 @@ async fn a_follower_that_was_away_catches_up() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn application_receives_the_leader_and_every_entry_kind() {
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     let hosts = cluster.form(2).await;
     let opening = Payload::opening(b"open=1".to_vec());
     hosts[0]
         .member
-        .propose(opening, SHORT_TIMEOUT)
+        .propose(opening, LONG_TIMEOUT)
         .await
         .unwrap();
     let reply = put(&hosts[0], "a", "1").await.unwrap();
@@ -86,13 +85,13 @@ async fn application_receives_the_leader_and_every_entry_kind() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_handed_over() {
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     let hosts = cluster.form(3).await;
     put(&hosts[0], "a", "1").await.unwrap();
     let old_term = hosts[0].member.view().term;
     let term = hosts[0]
         .member
-        .transfer_leader(2, SHORT_TIMEOUT)
+        .transfer_leader(2, LONG_TIMEOUT)
         .await
         .unwrap();
     assert!(term > old_term);
@@ -105,16 +104,16 @@ async fn leadership_is_handed_over() {
     assert_eq!(result, Err(not_written.clone()));
     let stale = hosts[1]
         .member
-        .propose_in_term(old_term, support::payload("a", "4"), SHORT_TIMEOUT)
+        .propose_in_term(old_term, support::payload("a", "4"), LONG_TIMEOUT)
         .await;
     assert_eq!(stale, Err(not_written));
-    let second_transfer = hosts[0].member.transfer_leader(3, SHORT_TIMEOUT).await;
+    let second_transfer = hosts[0].member.transfer_leader(3, LONG_TIMEOUT).await;
     assert_eq!(second_transfer, Err(TransferError::NotLeader));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_not_handed_to_a_member_that_is_down() {
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     let mut hosts = cluster.form(3).await;
     hosts.pop().unwrap().member.shutdown().await;
     put(&hosts[0], "a", "1").await.unwrap();
@@ -132,7 +131,7 @@ async fn leadership_is_not_handed_to_a_member_that_is_down() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_shuts_down_hands_over_first() {
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     let mut hosts = cluster.form(3).await;
     put(&hosts[0], "a", "1").await.unwrap();
     let term = hosts[0].member.view().term;
@@ -144,17 +143,18 @@ async fn a_leader_that_shuts_down_hands_over_first() {
             .any(|host| host.member.view().role == Role::Leader)
     })
     .await;
-    assert_eq!(hosts[0].member.view().term, term + 1);
+    let terms = hosts.iter().map(|host| host.member.view().term);
+    assert_eq!(terms.max(), Some(term + 1));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_are_linearizable_at_any_member() {
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     let hosts = cluster.form(3).await;
     for value in 0..20 {
         let reply = put(&hosts[0], "a", &value.to_string()).await.unwrap();
         for host in &hosts {
-            let index = host.member.read_index(SHORT_TIMEOUT).await.unwrap();
+            let index = host.member.read_index(LONG_TIMEOUT).await.unwrap();
             assert!(index >= reply.index);
             let stored_value = host.app.rows().get(b"a".as_slice()).cloned();
             assert_eq!(stored_value, Some(format!("={value}").into_bytes()));
@@ -172,17 +172,10 @@ async fn requests_fail_in_time_without_a_quorum() {
     }
     let leader = &hosts[0];
     // The leader may not have noticed the lost quorum yet, so the outcome can be unknown. The write
-    // must still return within its timeout plus a small margin.
-    let started = Instant::now();
-    let first_write = leader
-        .member
-        .propose(support::payload("a", "2"), Duration::from_secs(2))
-        .await;
-    assert!(
-        started.elapsed() < Duration::from_millis(2_300),
-        "{:?}",
-        started.elapsed()
-    );
+    // must still return within its timeout.
+    let limit = Duration::from_secs(2);
+    let first_write = leader.member.propose(support::payload("a", "2"), limit);
+    let first_write = assert_returns_by(limit, first_write).await;
     let quorum_lost = WriteError::NotWritten(Unavailable::QuorumLost);
     assert!(
         [Err(WriteError::OutcomeUnknown), Err(quorum_lost.clone())].contains(&first_write),
@@ -212,7 +205,7 @@ async fn requests_fail_in_time_without_a_quorum() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lagging_learner_installs_a_snapshot_and_survives_a_restart() {
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     cluster.snapshots = RaftSnapshotPolicy {
         entries: 50,
         log_bytes: u64::MAX,
@@ -273,7 +266,7 @@ async fn lagging_learner_installs_a_snapshot_and_survives_a_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restart_restores_the_applied_state() {
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     let mut hosts = cluster.form(1).await;
     for value in 0..20 {
         put(&hosts[0], &value.to_string(), "x").await.unwrap();
@@ -296,10 +289,10 @@ async fn restart_restores_the_applied_state() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn membership_changes_one_at_a_time() {
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     let hosts = cluster.form(3).await;
     let leader = &hosts[0].member;
-    let follower_result = hosts[1].member.demote(3, SHORT_TIMEOUT).await;
+    let follower_result = hosts[1].member.demote(3, LONG_TIMEOUT).await;
     assert_eq!(follower_result, Err(MembershipError::NotLeader));
     let (first, second) = tokio::join!(
         leader.demote(3, LONG_TIMEOUT),
@@ -311,7 +304,7 @@ async fn membership_changes_one_at_a_time() {
     assert!(!view.membership_changing);
     // The leader cannot remove itself.
     assert!(matches!(
-        leader.remove(1, SHORT_TIMEOUT).await,
+        leader.remove(1, LONG_TIMEOUT).await,
         Err(MembershipError::Refused(_))
     ));
     leader.promote(3, LONG_TIMEOUT).await.unwrap();
@@ -320,14 +313,14 @@ async fn membership_changes_one_at_a_time() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_since_ignores_blank_entries_and_survives_restarts() {
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     let mut hosts = cluster.form(1).await;
     let reply = put(&hosts[0], "a", "1").await.unwrap();
     let host = hosts.pop().unwrap();
     assert_eq!(host.member.idle_since().unwrap().index, reply.index);
     let opening = host
         .member
-        .propose(Payload::opening(b"open=1".to_vec()), SHORT_TIMEOUT)
+        .propose(Payload::opening(b"open=1".to_vec()), LONG_TIMEOUT)
         .await
         .unwrap();
     // An applied opening entry counts, because it has reported the idle time before it.
@@ -362,7 +355,7 @@ async fn idle_since_ignores_blank_entries_and_survives_restarts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn application_panic_is_fatal() {
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     let hosts = cluster.form(1).await;
     let result = put(&hosts[0], "panic", "1").await;
     assert_eq!(result, Err(WriteError::OutcomeUnknown));

@@ -15,9 +15,7 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 
 use crate::support;
-use crate::support::{
-    CLUSTER, KvApplication, LONG_TIMEOUT, SHORT_TIMEOUT, TIMING, identity, node, payload,
-};
+use crate::support::{CLUSTER, KvApplication, LONG_TIMEOUT, TIMING, identity, node, payload};
 
 const STORE_DIR_ENV: &str = "RAFT_CRASH_DIR";
 /// If this is set, the child has only one writer.
@@ -56,7 +54,7 @@ async fn write(member: Member, writer: u64, first_number: usize) {
     for count in first_number.. {
         let key = format!("w{writer}-{count}");
         if member
-            .propose(payload(&key, &"v".repeat(500)), SHORT_TIMEOUT)
+            .propose(payload(&key, &"v".repeat(500)), LONG_TIMEOUT)
             .await
             .is_ok()
         {

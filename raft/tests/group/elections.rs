@@ -11,9 +11,7 @@ use hyper::body::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::network::cluster_with_faults;
-use crate::support::{
-    Host, LONG_TIMEOUT, SHORT_TIMEOUT, TIMING, TestCluster, assert_converged, eventually, put,
-};
+use crate::support::{Host, LONG_TIMEOUT, TIMING, TestCluster, assert_converged, eventually, put};
 
 /// The upper limit of the adaptive election timeout.
 const ADAPTIVE_TIMEOUT_MAX: Duration = Duration::from_secs(3);
@@ -78,10 +76,7 @@ async fn leader_campaigns_after_a_lost_transfer() {
 /// the transfer flag, encoded as released daemons send it, must be granted anyway.
 #[tokio::test(flavor = "multi_thread")]
 async fn released_transfer_flag_overrides_the_leader_lease() {
-    let mut cluster = TestCluster::new();
-    // The leases must not expire during the test.
-    cluster.timing.election_min_ms = 60_000;
-    cluster.timing.election_max_ms = 90_000;
+    let mut cluster = TestCluster::with_long_leases();
     let hosts = cluster.form(3).await;
     let index = hosts[0].member.read_index(LONG_TIMEOUT).await.unwrap();
     for host in &hosts {
@@ -145,7 +140,7 @@ async fn request_vote(candidate: &Host, voter: u64, term: u64, leadership_transf
         .body(Bytes::from(body.unwrap()));
     let client = candidate.member.peer_client();
     let response = client
-        .request(voter, request.unwrap(), SHORT_TIMEOUT)
+        .request(voter, request.unwrap(), LONG_TIMEOUT)
         .await
         .unwrap();
     assert_eq!(response.status(), StatusCode::OK);

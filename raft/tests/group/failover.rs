@@ -2,17 +2,9 @@
 //! timeout. The three members run in one process. The leader has its own Tokio runtime, which is
 //! shut down to simulate the exit.
 
-use aegis_updates_raft::member::Timing;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::support::{Host, TestCluster, eventually, node, put, wait_until_leader};
-
-/// The election timeout is longer than the test's own timeout, so only a fast failover can pass.
-const SLOW_ELECTIONS: Timing = Timing {
-    heartbeat_ms: 100,
-    election_min_ms: 60_000,
-    election_max_ms: 90_000,
-};
 
 fn runtime() -> Runtime {
     let mut builder = Builder::new_multi_thread();
@@ -22,8 +14,8 @@ fn runtime() -> Runtime {
 #[test]
 fn exited_leader_is_replaced_before_its_lease_expires() {
     let (leader_runtime, follower_runtime) = (runtime(), runtime());
-    let mut cluster = TestCluster::new();
-    cluster.timing = SLOW_ELECTIONS;
+    // The election timeout is longer than the test's own timeout, so only a fast failover can pass.
+    let mut cluster = TestCluster::with_long_leases();
     let initial_leader = leader_runtime.block_on(async {
         let initial_leader = cluster.start(1).await;
         initial_leader

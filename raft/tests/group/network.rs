@@ -25,8 +25,8 @@ use tokio::net::TcpListener;
 
 use crate::support;
 use crate::support::{
-    CLUSTER, Host, KvApplication, LONG_TIMEOUT, SHORT_TIMEOUT, TIMING, TestCluster,
-    assert_converged, eventually, now, put, wait_until_leader,
+    CLUSTER, Host, KvApplication, LONG_TIMEOUT, TIMING, TestCluster, assert_converged,
+    assert_returns_by, eventually, now, put, wait_until_leader,
 };
 
 /// A member that does not belong to the test cluster, which tests use as a client with credentials
@@ -73,7 +73,7 @@ pub async fn get_from_member_1(
     client: &PeerClient,
     path: &str,
 ) -> Result<(StatusCode, String), PeerError> {
-    let response = client.request(1, get(path), SHORT_TIMEOUT).await?;
+    let response = client.request(1, get(path), LONG_TIMEOUT).await?;
     Ok((
         response.status(),
         String::from_utf8(response.body().to_vec()).unwrap(),
@@ -82,7 +82,7 @@ pub async fn get_from_member_1(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_can_call_application_routes() {
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     let hosts = cluster.form(2).await;
     let response = get_from_member_1(&hosts[1].member.peer_client(), "/health")
         .await
@@ -94,14 +94,14 @@ async fn members_can_call_application_routes() {
     let unknown_member_result = hosts[1]
         .member
         .peer_client()
-        .request(9, get("/health"), SHORT_TIMEOUT)
+        .request(9, get("/health"), LONG_TIMEOUT)
         .await;
     assert_eq!(unknown_member_result.unwrap_err(), PeerError::Unknown(9));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_of_another_ca_is_refused() {
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     let hosts = cluster.form(1).await;
     let other = Authority::create(CLUSTER, now()).unwrap();
     // The outsider trusts our CA, so the rejection must come from our listener.
@@ -116,7 +116,7 @@ async fn a_certificate_of_another_ca_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_that_names_another_cluster_is_refused() {
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     let hosts = cluster.form(1).await;
     // The certificate is from the right CA, but for cluster `rock` instead of `CLUSTER`.
     let credentials = cluster.credentials("rock", 2);
@@ -127,7 +127,7 @@ async fn a_certificate_that_names_another_cluster_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_rejects_a_server_with_the_wrong_member_id() {
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     let hosts = cluster.form(2).await;
     let credentials = cluster.credentials(CLUSTER, 3);
     // The outsider expects member 1, but connects to member 2.
@@ -146,7 +146,7 @@ async fn client_rejects_a_server_with_the_wrong_member_id() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_member_is_refused_everywhere() {
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     let hosts = cluster.form(3).await;
     // Member 3 can be promoted without its own acknowledgement, so it may not know any addresses
     // yet.
@@ -173,7 +173,7 @@ async fn a_removed_member_is_refused_everywhere() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unadmitted_member_can_join_but_not_call_the_application() {
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     let hosts = cluster.form(1).await;
     let credentials = cluster.credentials(CLUSTER, 7);
     let newcomer = outsider(7, CLUSTER, credentials, &hosts[0]).await;
@@ -202,7 +202,7 @@ async fn vote_request_for_another_member_is_rejected() {
         last: Option<u64>,
         leadership_transfer: bool,
     }
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     let hosts = cluster.form(3).await;
     let term = hosts[0].member.view().term;
     // Member 2 requests a vote on behalf of member 3.
@@ -226,7 +226,7 @@ async fn vote_request_for_another_member_is_rejected() {
     let response = hosts[1]
         .member
         .peer_client()
-        .request(1, request, SHORT_TIMEOUT)
+        .request(1, request, LONG_TIMEOUT)
         .await
         .unwrap();
     assert_eq!(response.status(), StatusCode::FORBIDDEN);
@@ -238,7 +238,7 @@ async fn vote_request_for_another_member_is_rejected() {
     let response = hosts[1]
         .member
         .peer_client()
-        .request(1, malformed, SHORT_TIMEOUT)
+        .request(1, malformed, LONG_TIMEOUT)
         .await
         .unwrap();
     assert_eq!(response.status(), StatusCode::BAD_REQUEST);
@@ -247,11 +247,11 @@ async fn vote_request_for_another_member_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn anonymous_host_can_only_call_join() {
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     let hosts = cluster.form(1).await;
     let address = &hosts[0].address;
     let ca_fingerprint = fingerprint(&cluster.authority.certificate_pem).unwrap();
-    let response = request_join(address, ca_fingerprint, get(JOIN), SHORT_TIMEOUT)
+    let response = request_join(address, ca_fingerprint, get(JOIN), LONG_TIMEOUT)
         .await
         .unwrap();
     assert_eq!(
@@ -259,7 +259,7 @@ async fn anonymous_host_can_only_call_join() {
         "1 heard /join from a peer without a certificate"
     );
     for path in ["/health", "/raft/v1/append"] {
-        let response = request_join(address, ca_fingerprint, get(path), SHORT_TIMEOUT)
+        let response = request_join(address, ca_fingerprint, get(path), LONG_TIMEOUT)
             .await
             .unwrap();
         assert_eq!(response.status(), StatusCode::FORBIDDEN, "{path}");
@@ -268,7 +268,7 @@ async fn anonymous_host_can_only_call_join() {
     let other = Authority::create(CLUSTER, now()).unwrap();
     let other_fingerprint = fingerprint(&other.certificate_pem).unwrap();
     assert!(
-        request_join(address, other_fingerprint, get(JOIN), SHORT_TIMEOUT)
+        request_join(address, other_fingerprint, get(JOIN), LONG_TIMEOUT)
             .await
             .is_err()
     );
@@ -434,18 +434,13 @@ async fn dropped_request_times_out() {
             FaultAction::Pass
         }
     }));
-    let started = tokio::time::Instant::now();
-    let request_timeout = Duration::from_millis(300);
-    let result = hosts[1]
-        .member
-        .peer_client()
-        .request(1, get("/health"), request_timeout)
-        .await;
+    let limit = Duration::from_millis(300);
+    let client = hosts[1].member.peer_client();
+    let result = assert_returns_by(limit, client.request(1, get("/health"), limit)).await;
     assert!(
         matches!(result, Err(PeerError::NoResponse { to: 1, .. })),
         "{result:?}"
     );
-    assert!(started.elapsed() < request_timeout + Duration::from_millis(300));
 }
 
 /// If such a member became the leader, every request forwarded to it would be lost.
@@ -463,7 +458,7 @@ async fn member_without_inbound_connectivity_is_not_elected() {
     hosts[0].member.shutdown().await;
     let mut view = hosts[1].member.watch();
     let elected = view.wait_for(|progress| progress.role == Role::Leader);
-    let elected = tokio::time::timeout(SHORT_TIMEOUT, elected).await;
+    let elected = tokio::time::timeout(Duration::from_secs(5), elected).await;
     assert!(
         elected.is_err(),
         "member 2 was elected although member 3 cannot connect to it"
@@ -485,7 +480,7 @@ async fn member_without_inbound_connectivity_is_not_elected() {
 /// A removed host may still hold the CA key and issue itself a certificate in a member's name.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_members_name_with_another_key_is_refused() {
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     let hosts = cluster.form(2).await;
     // Record member 2's public key in the membership.
     let known_request = Signing::create().unwrap();

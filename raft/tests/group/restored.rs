@@ -185,7 +185,7 @@ impl Faults for LateReport {
 #[tokio::test(flavor = "multi_thread")]
 async fn late_report_does_not_hide_a_restored_member() {
     let late_report = Arc::new(LateReport::default());
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     cluster.faults = Some(late_report.clone());
     let [first, mut second, third] = <[Host; 3]>::try_from(cluster.form(3).await).ok().unwrap();
     assert_converged(&[&first, &second, &third]).await;
@@ -217,7 +217,7 @@ async fn late_report_does_not_hide_a_restored_member() {
 /// single-threaded runtime, the Raft core runs only if `Member::start` waits for it.
 #[tokio::test]
 async fn membership_is_loaded_before_the_startup_check() {
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     let hosts = cluster.form(2).await;
     assert_converged(&[&hosts[0], &hosts[1]]).await;
     hosts[1].member.shutdown().await;
@@ -349,7 +349,7 @@ impl Faults for ReportBlocker {
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_survives_a_follower_that_lost_unreported_entries() {
     let blocker = Arc::new(ReportBlocker(AtomicBool::new(false)));
-    let mut cluster = TestCluster::new();
+    let mut cluster = TestCluster::with_long_leases();
     cluster.faults = Some(blocker.clone());
     let [first, second, third] = <[Host; 3]>::try_from(cluster.form(3).await).ok().unwrap();
     assert_converged(&[&first, &second, &third]).await;

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
@@ -17,12 +18,13 @@ use aegis_updates_raft::member::{
 use aegis_updates_raft::network::{Body, Faults, Handler, PeerIdentity};
 use aegis_updates_raft::pki::{Authority, Credentials, Request};
 use aegis_updates_raft::store::{Identity, Presence, Store};
+use futures_util::FutureExt;
 use http_body_util::{BodyExt, Full};
 use tempfile::TempDir;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 
 pub const CLUSTER: &str = "paper";
-pub const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for an event that must happen. It only keeps a failing test from hanging.
 pub const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 /// Slower than production, because the tests may share two cores with other work.
 pub const TIMING: Timing = Timing {
@@ -135,7 +137,9 @@ pub struct TestCluster {
     /// Distinguishes a recovered cluster from the original in store identities and certificates. A
     /// test increments it after recovering the cluster from one member.
     pub incarnation: u64,
-    addresses: BTreeMap<u64, String>,
+    /// A socket that is bound to each member's port but does not listen. It keeps other tests from
+    /// taking the port while the member is stopped.
+    ports: BTreeMap<u64, TcpSocket>,
 }
 
 impl TestCluster {
@@ -147,7 +151,21 @@ impl TestCluster {
             timing: TIMING,
             faults: None,
             incarnation: 1,
-            addresses: BTreeMap::new(),
+            ports: BTreeMap::new(),
+        }
+    }
+
+    /// Returns a cluster whose leases and election timeouts outlast the test, so that a busy machine
+    /// cannot cost the leader its quorum.
+    pub fn with_long_leases() -> Self {
+        let timing = Timing {
+            election_min_ms: 60_000,
+            election_max_ms: 90_000,
+            ..TIMING
+        };
+        Self {
+            timing,
+            ..Self::new()
         }
     }
 
@@ -161,14 +179,9 @@ impl TestCluster {
 
     /// Starts a member. A restarted member reuses its previous address.
     pub async fn start(&mut self, id: u64) -> Host {
-        let bind_address = self
-            .addresses
-            .get(&id)
-            .cloned()
-            .unwrap_or_else(|| "127.0.0.1:0".to_owned());
-        let listener = bind(&bind_address).await;
-        let address = listener.local_addr().unwrap().to_string();
-        self.addresses.insert(id, address.clone());
+        let port = self.ports.entry(id).or_insert_with(reserve_port);
+        let address = port.local_addr().unwrap().to_string();
+        let listener = bind(&address).await;
         let fatal_errors: Arc<Mutex<Vec<String>>> = Arc::default();
         let recorded = fatal_errors.clone();
         let fatal = Fatal::new(move |reason| recorded.lock().unwrap().push(reason.to_owned()));
@@ -225,6 +238,17 @@ impl TestCluster {
             hosts[0].member.promote(id, LONG_TIMEOUT).await.unwrap();
             hosts.push(host);
         }
+        // A member has its peers' addresses only once it has published its progress.
+        let applied = hosts[0].member.view().last_applied;
+        eventually("every member has the final membership", || {
+            hosts.iter().all(|host| {
+                let view = host.member.view();
+                view.voters.len() == hosts.len()
+                    && !view.membership_changing
+                    && host.member.watch().borrow().applied >= applied
+            })
+        })
+        .await;
         hosts
     }
 }
@@ -279,9 +303,7 @@ pub fn payload(key: &str, value: &str) -> Payload {
 
 /// Proposes `key=value` on `host`, which must be the leader.
 pub async fn put(host: &Host, key: &str, value: &str) -> Result<Reply, WriteError> {
-    host.member
-        .propose(payload(key, value), SHORT_TIMEOUT)
-        .await
+    host.member.propose(payload(key, value), LONG_TIMEOUT).await
 }
 
 pub async fn wait_until_leader(host: &Host) {
@@ -322,11 +344,32 @@ pub async fn eventually(description: &str, mut check: impl FnMut() -> bool) {
     }
 }
 
+/// Asserts that `call` returns no later than a timer of length `limit` that starts after its first
+/// poll. This compares the order of two timers, which the machine's load does not affect.
+pub async fn assert_returns_by<T>(limit: Duration, call: impl Future<Output = T>) -> T {
+    let mut call = pin!(call);
+    tokio::select! {
+        biased;
+        result = &mut call => result,
+        // Timers that expire in the same millisecond fire in any order.
+        () = async { tokio::time::sleep(limit + Duration::from_millis(2)).await } => {
+            call.now_or_never().expect("the call returns when its timeout expires")
+        }
+    }
+}
+
 pub fn files_in(dir: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(dir).unwrap();
     entries
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .collect()
+}
+
+fn reserve_port() -> TcpSocket {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    socket
 }
 
 /// Binds `address` with retries, because the previous listener may still be closing.
