@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use openraft::async_runtime::WatchReceiver;
 use openraft::{Config, SnapshotPolicy};
 use tokio::sync::watch;
 
@@ -17,7 +18,7 @@ use super::{Member, MemberInner};
 use crate::application::{Application, Node};
 use crate::network::{LeaderContact, Network, Router, Routes, Transport, serve};
 use crate::store::Store;
-use crate::types::Raft;
+use crate::types::{MembershipRecord, Raft};
 use crate::view::Participation;
 
 /// openraft's snapshot timeout. Each chunk, and the final installation, may take three quarters of
@@ -160,6 +161,9 @@ async fn start_core(
     raft.with_raft_state(|_| ())
         .await
         .map_err(|error| fatal(&error))?;
+    // The first round of that check needs every peer's address, and may run before the monitor.
+    let membership = raft.metrics().borrow_watched().membership_config.clone();
+    network.update_membership(&MembershipRecord::from(&*membership));
     Ok(raft)
 }
 

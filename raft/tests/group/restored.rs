@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
-use crate::network::cluster_with_faults;
+use crate::network::{cluster_with_faults, get_from_member_1};
 use crate::support::{
     Host, LONG_TIMEOUT, TestCluster, assert_converged, eventually, identity, put, wait_until_leader,
 };
@@ -223,6 +223,8 @@ async fn membership_is_loaded_before_the_startup_check() {
     hosts[1].member.shutdown().await;
     let second = cluster.start(2).await;
     assert_eq!(second.member.view().voters, [1, 2].into());
+    let client = second.member.peer_client();
+    get_from_member_1(&client, "/health").await.unwrap();
     shut_down(&[&hosts[0], &second]).await;
 }
 
