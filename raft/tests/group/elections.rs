@@ -2,6 +2,7 @@
 //! the adaptive election timeout, and the vote request flag that lets a leadership transfer
 //! override the leader lease. The tests run a three-member, in-process cluster that member 1 leads.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_raft::member::TransferError;
@@ -10,8 +11,10 @@ use http::{Request, StatusCode};
 use hyper::body::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::network::cluster_with_faults;
-use crate::support::{Host, LONG_TIMEOUT, TIMING, TestCluster, assert_converged, eventually, put};
+use crate::network::{FaultInjector, cluster_with_faults};
+use crate::support::{
+    Host, LONG_TIMEOUT, TIMING, TestCluster, assert_converged, eventually, put, wait_until_leader,
+};
 
 /// The upper limit of the adaptive election timeout.
 const ADAPTIVE_TIMEOUT_MAX: Duration = Duration::from_secs(3);
@@ -70,6 +73,43 @@ async fn leader_campaigns_after_a_lost_transfer() {
         ),
         "{result:?}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_does_not_campaign_before_its_store_is_checked() {
+    let (mut cluster, faults, hosts) = cluster_with_faults().await;
+    faults.set(Some(|_, _, _| FaultAction::Refuse));
+    hosts[0].member.shutdown().await;
+    let requests = |id| faults.sent(id, MessageKind::PreVote) + faults.sent(id, MessageKind::Vote);
+    let (first_before, second_before) = (requests(1), requests(2));
+    let _restarted = cluster.start(1).await;
+    // At most four of these eight rounds are fast. Each of the others takes an election timeout.
+    eventually("member 2 has campaigned repeatedly", || {
+        requests(2) >= second_before + 16
+    })
+    .await;
+    assert_eq!(requests(1), first_before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn membership_change_waits_for_the_new_leaders_first_commit() {
+    let faults = Arc::new(FaultInjector::default());
+    let mut cluster = TestCluster::with_long_leases();
+    cluster.faults = Some(faults.clone());
+    let hosts = cluster.form(3).await;
+    faults.set(Some(|from, _, kind| match (from, kind) {
+        (2, MessageKind::Append) => FaultAction::Refuse,
+        _ => FaultAction::Pass,
+    }));
+    hosts[0]
+        .member
+        .transfer_leader(2, LONG_TIMEOUT)
+        .await
+        .unwrap();
+    wait_until_leader(&hosts[1]).await;
+    let heal = async { faults.set(None) };
+    let (result, ()) = tokio::join!(hosts[1].member.demote(3, LONG_TIMEOUT), heal);
+    assert_eq!(result, Ok(()));
 }
 
 /// Voters normally reject candidates while they hold a lease for the current leader. A request with
