@@ -16,6 +16,9 @@ fn exited_leader_is_replaced_before_its_lease_expires() {
     let (leader_runtime, follower_runtime) = (runtime(), runtime());
     // The election timeout is longer than the test's own timeout, so only a fast failover can pass.
     let mut cluster = TestCluster::with_long_leases();
+    // Voters campaign a quarter of this apart. If a round of voting took longer than that, they would
+    // split the vote and wait for the election timeout.
+    cluster.timing.heartbeat_ms = 8_000;
     let initial_leader = leader_runtime.block_on(async {
         let initial_leader = cluster.start(1).await;
         initial_leader
