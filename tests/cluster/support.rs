@@ -31,6 +31,7 @@ use aegis_updates_server::control::peers::wire::{
 use aegis_updates_server::control::replica::{Replica, Timeouts};
 use aegis_updates_server::control::service::{StateService as _, StatusService as _, WriteError};
 use aegis_updates_server::control::{member_service, reconciler, term};
+use aegis_updates_testbed::support::ports::lease;
 use futures_util::future::BoxFuture;
 use hyper::body::Bytes;
 use tempfile::TempDir;
@@ -198,7 +199,7 @@ impl TestCluster {
 
     /// Starts the first member and forms the cluster.
     async fn form(&mut self) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = member_listener().await;
         let peer = listener.local_addr().unwrap().to_string();
         let request = Request::create().unwrap();
         let host = ["127.0.0.1".to_owned()];
@@ -271,7 +272,7 @@ impl TestCluster {
             key: None,
         });
         self.write_at(0, token).await.unwrap();
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = member_listener().await;
         let peer = listener.local_addr().unwrap().to_string();
         let request = Request::create().unwrap();
         let join_request = JoinRequest {
@@ -464,4 +465,11 @@ async fn join_until_admitted(contact: &Identity, join_request: &JoinRequest) -> 
 )]
 pub fn wall_now() -> SystemTime {
     SystemTime::now()
+}
+
+/// Listens on a port that stays leased until this process exits, so that nothing takes it while its
+/// member restarts.
+async fn member_listener() -> TcpListener {
+    let port = std::mem::ManuallyDrop::new(lease());
+    TcpListener::bind(port.socket()).await.unwrap()
 }

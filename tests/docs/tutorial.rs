@@ -1,6 +1,6 @@
 //! Runs the shell blocks of the getting-started tutorial.
 
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -34,9 +34,14 @@ fn install_programs(checkout: &Path) {
          '{binary}' \"$@\" --yes --drain-grace 100ms --ready-settle 100ms --verify-deadline 10s\n\
          echo \"roll $2 exited with $?\"\n"
     );
-    let path = directory.join("aegis-updates");
-    std::fs::write(&path, wrapper).unwrap();
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap();
+    // A child writes the executable, to avoid "text file busy" if another thread forks meanwhile.
+    let source = directory.join("wrapper");
+    std::fs::write(&source, wrapper).unwrap();
+    let installed = Command::new("install")
+        .arg(source)
+        .arg(directory.join("aegis-updates"))
+        .status();
+    assert!(installed.unwrap().success());
 }
 
 #[test]

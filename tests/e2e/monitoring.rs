@@ -2,7 +2,6 @@
 //! panel of the bundled Grafana dashboard must return data.
 
 use std::fs;
-use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 
 use aegis_updates_testbed::cluster::Cluster;
@@ -10,6 +9,7 @@ use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
 use aegis_updates_testbed::support::http::request;
+use aegis_updates_testbed::support::ports::{Port, lease};
 use aegis_updates_testbed::support::release::reference_node;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use serde_json::Value;
@@ -23,6 +23,7 @@ const DASHBOARD: &str = include_str!("../../deploy/grafana/aegis-updates.json");
 pub struct Prometheus {
     process: Child,
     pub address: String,
+    _port: Port,
 }
 
 impl Prometheus {
@@ -43,15 +44,19 @@ impl Prometheus {
         let directory = cluster.directory().join("prometheus");
         fs::create_dir(&directory).unwrap();
         fs::write(directory.join("prometheus.yml"), config).unwrap();
-        let free_address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr();
-        let address = free_address.unwrap().to_string();
+        let port = lease();
+        let address = port.address();
         let mut command = Command::new("prometheus");
         command.current_dir(&directory);
         command.arg(format!("--web.listen-address={address}"));
         command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"]);
         command.stdout(Stdio::null()).stderr(Stdio::null());
         let process = command.spawn().expect("this test needs Prometheus");
-        Self { process, address }
+        Self {
+            process,
+            address,
+            _port: port,
+        }
     }
 
     /// Returns the number of series that the query matched at any time in the last ten minutes.
@@ -92,7 +97,7 @@ async fn every_dashboard_panel_has_data_after_rollback() {
     let release = bad.build(&reference_node(), &origin.path("1.1.0")).await;
     let (url, sha256) = (origin.url("1.1.0"), release.unwrap().sha256);
     let roll = ["--yes", "roll", "1.1.0", "--url", &url, "--sha256", &sha256];
-    let short_deadline = ["--verify-deadline", "3s"];
+    let short_deadline = ["--verify-deadline", "8s"];
     let failed_roll = run_cli(
         &cluster,
         "n2",

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::http::request;
+use aegis_updates_testbed::support::ports::lease;
 use aegis_updates_testbed::support::wait::wait_for;
 use axum::Router;
 use axum::http::StatusCode;
@@ -79,12 +80,8 @@ async fn alertmanager_accepts_the_alerts() {
         "route: { receiver: none }\nreceivers: [ { name: none } ]",
     )
     .unwrap();
-    let address = TcpListener::bind("127.0.0.1:0")
-        .await
-        .unwrap()
-        .local_addr()
-        .unwrap()
-        .to_string();
+    let port = lease();
+    let address = port.address();
     let mut command = Command::new("prometheus-alertmanager");
     command.args([
         "--config.file=config",

@@ -11,13 +11,15 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
 use aegis_updates_testbed::simulation::random::Random;
+use aegis_updates_testbed::support::own_process::passed_in_own_process;
+use rustix::time::{ClockId, clock_gettime};
 use serde_json::Value;
 
 use crate::env_number;
 use crate::mutate::{self, MutationCounts};
 use crate::structured::ValuePool;
 
-/// The time limit for one input. It is far above the normal time, even on a busy machine.
+/// The limit on the CPU time of one input.
 const TIME_MAX: Duration = Duration::from_secs(10);
 /// The limit on a target's peak memory, including its corpus.
 const MEMORY_MAX_KB: u64 = 1 << 20;
@@ -69,6 +71,10 @@ impl Target<'_> {
     /// Runs the target and panics on any violation. A full run also fails unless some mutations
     /// decode and some do not.
     pub fn run(&self) {
+        // CPU time and peak memory are measured for the whole process.
+        if passed_in_own_process() {
+            return;
+        }
         let started = now();
         let mut stats = RunStats::default();
         // Every unmodified seed must decode.
@@ -93,7 +99,7 @@ impl Target<'_> {
             let (seed_index, bytes) =
                 self.generate_input(input_number, &pool, &mut stats.mutations);
             let label = format!(
-                "to reproduce: FROM={input_number} SEEDS=1 cargo nextest run --features testing --test fuzz {}",
+                "to reproduce: FROM={input_number} SEEDS=1 cargo test --test fuzz {}",
                 self.name
             );
             self.check_input(&mut stats, &label, seed_index, &bytes);
@@ -171,9 +177,9 @@ impl Target<'_> {
         seed_index: usize,
         bytes: &[u8],
     ) -> Option<Verdict> {
-        let started = now();
+        let started = cpu_time();
         let result = catch_unwind(AssertUnwindSafe(|| (self.check)(seed_index, bytes)));
-        let elapsed = started.elapsed();
+        let elapsed = cpu_time() - started;
         stats.runs += 1;
         stats.longest = stats.longest.max(elapsed);
         let result = result.unwrap_or_else(|_| Err("panicked, see above".to_owned()));
@@ -226,10 +232,15 @@ impl Target<'_> {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "only measures how long an input takes; no input depends on the clock"
+    reason = "only measures how long a run takes; no input depends on the clock"
 )]
 fn now() -> Instant {
     Instant::now()
+}
+
+/// Returns the CPU time that this process has used.
+fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap()
 }
 
 /// Returns the peak resident memory of this process.

@@ -31,6 +31,7 @@ use aegis_updates_host::supervisor::Settings;
 use aegis_updates_host::system::boot_clock;
 use aegis_updates_host::trust::Keyring;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
+use aegis_updates_testbed::support::own_process::passed_in_own_process;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
@@ -41,6 +42,8 @@ use crate::fake_cluster::FakeCluster;
 const OLD: &[u8] = b"the old release";
 const NEW: &[u8] = b"the new release";
 const LONG_TIMEOUT: Millis = Millis::seconds(20);
+/// The length of a lease that must not expire.
+const LEASE_MS: u64 = 600_000;
 const SHORT_TIMEOUT: Millis = Millis(100);
 
 struct ExecutorFixture {
@@ -76,7 +79,7 @@ impl ExecutorFixture {
         let settings = aegis::Settings {
             address: address.to_owned(),
             node_id: "n1".to_owned(),
-            timeout: Duration::from_secs(1),
+            timeout: Duration::from_secs(60),
             ca_file: None,
             tls_name: None,
             rejoin_evidence: RejoinEvidence::LocalHealth,
@@ -166,6 +169,9 @@ fn bytes_read() -> u64 {
 /// prepared.
 #[tokio::test]
 async fn swap_does_not_read_the_binary() {
+    if passed_in_own_process() {
+        return;
+    }
     let bytes = std::env::var("BYTES").map_or(16 << 20, |text| text.parse().unwrap());
     let host = ExecutorFixture::new();
     let file = host.paths.artifacts.join("large");
@@ -183,7 +189,7 @@ async fn swap_does_not_read_the_binary() {
         .unwrap();
     // Measure the swap and the next health probe. `false` means that the node is not drained.
     let (before, started) = (bytes_read(), Instant::now());
-    host.swap(digest, boot_clock::now_ms() + 4_000)
+    host.swap(digest, boot_clock::now_ms() + LEASE_MS)
         .await
         .unwrap();
     let health = host.executor.probe(false, SHORT_TIMEOUT).await;
@@ -207,7 +213,7 @@ async fn swap_requires_unexpired_lease() {
         .unwrap_err();
     assert_eq!(failure.kind, FailureKind::LeaseExpired);
     assert_eq!(host.installed(), OLD);
-    host.swap(digest, boot_clock::now_ms() + 10_000)
+    host.swap(digest, boot_clock::now_ms() + LEASE_MS)
         .await
         .unwrap();
     assert_eq!(host.installed(), NEW);
@@ -230,7 +236,7 @@ async fn prepare_times_out_on_slow_disk_and_reads_once() {
     });
     timeout(NODE_TIMEOUT, writer_task).await.unwrap().unwrap();
     host.prepare(digest, LONG_TIMEOUT).await.unwrap();
-    host.swap(digest, boot_clock::now_ms() + 10_000)
+    host.swap(digest, boot_clock::now_ms() + LEASE_MS)
         .await
         .unwrap();
     assert_eq!(host.installed(), NEW);

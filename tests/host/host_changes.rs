@@ -24,6 +24,7 @@ use aegis_updates_host::process::{ProcessManager, proc};
 use aegis_updates_host::supervisor::{DesiredState, Status, write_allowlist};
 use aegis_updates_host::system::session::Owner;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
+use aegis_updates_testbed::support::own_process::passed_in_own_process;
 use aegis_updates_testbed::support::prerequisites::require_root;
 use aegis_updates_testbed::support::release::Recipe;
 use aegis_updates_testbed::support::wait::wait_until;
@@ -188,15 +189,15 @@ async fn stopped_database_restarts_if_daemon_does_not_return() {
     // After this long, the supervisor presumes that the daemon is dead and starts the database.
     host.settings.auto_start_after = Duration::from_millis(500);
     host.save_settings();
-    host.start().await;
+    let first = host.start().await;
+    let stopped_at = tokio::time::Instant::now();
     host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
-    let status = host.status().await;
-    assert_eq!(
-        (status.desired, status.database),
-        (DesiredState::Down, None)
-    );
     host.wait_status("the database has restarted", |status| {
-        status.database.is_some()
+        let is_down = (status.desired, status.database) == (DesiredState::Down, None);
+        assert!(is_down || stopped_at.elapsed() >= host.settings.auto_start_after);
+        status
+            .database
+            .is_some_and(|process| process != first.identity)
     })
     .await;
 }
@@ -239,6 +240,10 @@ fn read_only_directory_is_not_an_ownership_conflict() {
 /// test reproduces this by leaving the listener in transit on a Unix socket.
 #[tokio::test]
 async fn start_waits_for_ownerless_port() {
+    // A child of another test would briefly own the listener.
+    if passed_in_own_process() {
+        return;
+    }
     let host = TestHost::new(&Recipe::healthy("1.0.0"));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, host.node.port.number)).unwrap();
     let (sender, other_end) = UnixStream::pair().unwrap();

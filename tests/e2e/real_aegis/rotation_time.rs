@@ -68,7 +68,7 @@ async fn large() {
 }
 
 async fn measure(size: Size, rounds: u64) {
-    let [old, new] = [OLD, NEW].map(|version| prebuilt_server(version));
+    let [old, new] = [OLD, NEW].map(prebuilt_server);
     let mut samples = Samples::new();
     for _ in 0..rounds {
         roll_and_roll_back(size, &old, &new, &mut samples).await;

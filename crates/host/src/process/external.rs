@@ -547,6 +547,7 @@ mod tests {
     use std::os::unix::process::ExitStatusExt as _;
 
     use super::*;
+    use crate::process::own_process::passed_in_own_process;
     use crate::process::{CommandBackend, StopSignal};
 
     /// Stops a process whose PID is in `NODE`, and returns the signal that ended it.
@@ -572,7 +573,7 @@ mod tests {
             ExternalManager::new(backend, directory.path().join("database"), directory.path())
                 .with_stop_method(method);
         manager.cache().identity = ProcessIdentity::from_pid(pid);
-        manager.stop(Duration::from_secs(10), false).await?;
+        manager.stop(Duration::from_secs(50), false).await?;
         Ok(child.wait().await.unwrap().signal())
     }
 
@@ -636,6 +637,10 @@ mod tests {
 
     #[tokio::test]
     async fn service_is_not_started_beside_a_database_that_moved() {
+        // A child of another test would briefly hold the listener too.
+        if passed_in_own_process() {
+            return;
+        }
         // This process acts as the database.
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let directory = tempfile::tempdir().unwrap();

@@ -22,6 +22,8 @@ mod idle;
 pub mod launch;
 mod launch_inputs;
 pub mod lock;
+#[cfg(test)]
+mod own_process;
 mod pm2;
 pub mod proc;
 mod stop;

@@ -361,6 +361,7 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
 
     use super::*;
+    use crate::process::own_process::passed_in_own_process;
 
     #[test]
     fn reads_stat_with_parentheses_and_invalid_utf8_in_name() {
@@ -433,6 +434,10 @@ mod tests {
 
     #[test]
     fn counts_only_the_server_side_of_a_connection() {
+        // A child of another test would briefly hold the listener too.
+        if passed_in_own_process() {
+            return;
+        }
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let own_pid = Some(std::process::id());

@@ -8,6 +8,8 @@ pub mod browser;
 pub mod http;
 pub mod node;
 pub mod origin;
+pub mod own_process;
+pub mod paced_clock;
 pub mod ports;
 pub mod prerequisites;
 pub mod release;
