@@ -16,6 +16,7 @@ use aegis_updates_server::control::service::{
     HostService as _, MembershipAction, MembershipService as _, PlanningService as _,
     StateService as _, StatusService as _, Unavailable, WriteError,
 };
+use aegis_updates_testbed::support::paced_clock::pace_clock;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -23,7 +24,7 @@ use tokio::time::Instant;
 
 use super::support::{TestCluster, admin_call, create_token, eventually};
 
-/// The write timeout plus a margin.
+/// The write timeout plus a margin, on the paused clock.
 const RESPONSE_TIME_MAX: Duration = Duration::from_millis(2_500);
 /// The number of clients that are writing when the quorum is lost.
 const CLIENTS: usize = 10;
@@ -71,16 +72,18 @@ async fn majority_continues_when_leader_is_partitioned() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn isolated_leader_responds_in_time_and_reads_locally() {
+    pace_clock();
     let cluster = TestCluster::new(3).await;
     cluster.wait_for_voters(3).await;
     let leader = cluster.leader();
     check_isolated_member(cluster, leader).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn isolated_follower_responds_in_time_and_reads_locally() {
+    pace_clock();
     let cluster = TestCluster::new(3).await;
     cluster.wait_for_voters(3).await;
     let follower = (cluster.leader() + 1) % 3;

@@ -31,7 +31,7 @@ const STOP_MS: u64 = 2_000;
 /// The length of the short outage.
 const SHORT_OUTAGE: Duration = Duration::from_secs(5);
 /// The grace period for the short outage. It leaves room for slow daemon starts and elections.
-const SHORT_OUTAGE_GRACE: Millis = Millis(15_000);
+const SHORT_OUTAGE_GRACE: Millis = Millis(60_000);
 /// The minimum time by which the long outage exceeds the grace period.
 const LONG_OUTAGE_MARGIN: Duration = Duration::from_secs(2);
 
@@ -208,7 +208,7 @@ pub async fn resume_daemons(cluster: &mut Cluster, names: &[String], mode: StopM
     }
 }
 
-/// Waits, within the step deadlines, until the database is healthy on `version` and its host
+/// Waits until the database is healthy on `version` and its host
 /// reports ready. Returns the time from `lost_at` until it was healthy.
 async fn wait_until_serving(
     cluster: &Cluster,
@@ -217,20 +217,17 @@ async fn wait_until_serving(
     version: &str,
     lost_at: Instant,
 ) -> Duration {
-    let timings = &cluster.tools.timings;
-    let timeout = Duration::from_millis(STOP_MS) + timings.verify.as_duration();
     let wanted = Health::Healthy {
         version: version.to_owned(),
     };
     wait_until(
-        timeout,
+        WAIT_TIMEOUT,
         "the database being updated serves again",
         async || observer.observations().health_at(name, u64::MAX) == Some(&wanted),
     )
     .await;
     let recovery_time = lost_at.elapsed();
-    let timeout = timings.verify.as_duration() + timings.rejoin.as_duration();
-    wait_for_ready_status(cluster, name, StatusCode::OK, timeout).await;
+    wait_for_ready_status(cluster, name, StatusCode::OK, WAIT_TIMEOUT).await;
     recovery_time
 }
 

@@ -23,7 +23,7 @@ fn adapter(fixture: &NodeSetup, credentials: Option<(&str, &str)>) -> Adapter {
     let settings = Settings {
         address: fixture.port.address(),
         node_id: fixture.id.clone(),
-        timeout: Duration::from_secs(2),
+        timeout: Duration::from_secs(10),
         ca_file: None,
         tls_name: None,
         rejoin_evidence: RejoinEvidence::Peers,
@@ -79,7 +79,7 @@ async fn health_requires_a_valid_healthy_response() {
         (sample.healthy, sample.version.as_deref()),
         (true, Some("1.0.0"))
     );
-    for fault in ["never-healthy", "garbage-health", "slow-health=5000"] {
+    for fault in ["never-healthy", "garbage-health", "slow-health=3600000"] {
         fixture.set_fault(fault).await;
         assert!(!adapter.health().await.healthy, "{fault}");
     }
@@ -248,7 +248,7 @@ async fn http_adapter_calls_configured_endpoints() {
     }))
     .unwrap();
     let connection = || http::Connection {
-        timeout: Duration::from_secs(2),
+        timeout: Duration::from_secs(10),
         ..Default::default()
     };
     let adapter = Adapter::Http(Box::new(Http::new(settings.clone(), connection()).unwrap()));

@@ -13,6 +13,7 @@ use aegis_updates_host::binary::fetch::peer_fetch;
 use aegis_updates_host::binary::fetch::peer_fetch::FetchTarget;
 use aegis_updates_host::binary::{Client, Error, FetchConfig, Limits, download_binary};
 use aegis_updates_testbed::support::origin::{Mode, Origin};
+use aegis_updates_testbed::support::paced_clock::pace_clock;
 
 use crate::fake_cluster::FakeCluster;
 
@@ -23,13 +24,21 @@ fn bytes() -> Vec<u8> {
     (0..SIZE).map(|number| (number % 251) as u8).collect()
 }
 
-/// Allows 1 MiB per file, and requires 64 KiB/s over each 500 ms window.
+/// Allows 1 MiB per file, and more time than any download needs.
 fn limits() -> Limits {
     Limits {
         size_max: 1 << 20,
         slowest_rate: 64 << 10,
+        window: Duration::from_secs(60),
+        deadline: Duration::from_secs(120),
+    }
+}
+
+/// Requires 64 KiB/s over each 500 ms window. For downloads that are meant to be too slow.
+fn strict_limits() -> Limits {
+    Limits {
         window: Duration::from_millis(500),
-        deadline: Duration::from_secs(20),
+        ..limits()
     }
 }
 
@@ -53,8 +62,9 @@ fn count_downloads(directory: &Path) -> usize {
         .count()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn download_is_cached_by_digest() {
+    pace_clock();
     let origin = Origin::start().await;
     let directory = tempfile::tempdir().unwrap();
     let url = origin.serve("server", bytes(), Mode::Normal);
@@ -83,8 +93,9 @@ async fn download_is_cached_by_digest() {
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn bad_responses_leave_no_completed_file() {
+    pace_clock();
     let origin = Origin::start().await;
     type Check = fn(&Error) -> bool;
     // Each case has a file name, the origin's behavior, the expected error code and a check of the
@@ -121,7 +132,12 @@ async fn bad_responses_leave_no_completed_file() {
     for (name, mode, code, is_expected_error) in cases {
         let directory = tempfile::tempdir().unwrap();
         let url = origin.serve(name, bytes(), mode);
-        let error = fetch(&url, directory.path(), &limits()).await.unwrap_err();
+        let limits = if code == "download_too_slow" {
+            strict_limits()
+        } else {
+            limits()
+        };
+        let error = fetch(&url, directory.path(), &limits).await.unwrap_err();
         assert!(is_expected_error(&error), "{name}: {error:?}");
         assert_eq!(error.code(), code, "{name}");
         assert_eq!(error.class(), Class::StagingFailed, "{name}");
@@ -129,8 +145,9 @@ async fn bad_responses_leave_no_completed_file() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_redirect_within_the_origin_is_followed() {
+    pace_clock();
     let origin = Origin::start().await;
     let directory = tempfile::tempdir().unwrap();
     origin.serve("there", bytes(), Mode::Normal);
@@ -143,8 +160,9 @@ async fn a_redirect_within_the_origin_is_followed() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn changed_content_fails_digest_check() {
+    pace_clock();
     let origin = Origin::start().await;
     let first = tempfile::tempdir().unwrap();
     let second = tempfile::tempdir().unwrap();
@@ -170,7 +188,7 @@ async fn oversized_file_is_rejected_before_download() {
     // Reading this file would exceed the deadline, so it must be rejected by its size alone.
     let huge = Limits {
         size_max: 1 << 40,
-        deadline: Duration::from_millis(500),
+        deadline: Duration::from_secs(10),
         ..limits()
     };
     let source_dir = tempfile::tempdir().unwrap();
@@ -182,28 +200,35 @@ async fn oversized_file_is_rejected_before_download() {
     assert!(matches!(error, Err(Error::TooLarge { .. })), "{error:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn slow_download_hits_overall_deadline() {
+    pace_clock();
     let origin = Origin::start().await;
     let directory = tempfile::tempdir().unwrap();
     let url = origin.serve("server", bytes(), Mode::Drip(Duration::from_millis(5)));
     let lenient = Limits {
         slowest_rate: 1,
         deadline: Duration::from_millis(1500),
-        ..limits()
+        ..strict_limits()
     };
     let error = fetch(&url, directory.path(), &lenient).await.unwrap_err();
     assert!(matches!(error, Error::DeadlinePassed { .. }), "{error:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn concurrent_download_of_same_artifact_is_rejected() {
+    pace_clock();
     let origin = Origin::start().await;
     let directory = tempfile::tempdir().unwrap();
     let slow_url = origin.serve("slow", bytes(), Mode::Unresponsive);
     let normal_url = origin.serve("honest", bytes(), Mode::Normal);
     let limits = limits();
-    let first = fetch(&slow_url, directory.path(), &limits);
+    // The window ends before the client's response timeout of 7.5 s.
+    let first_limits = Limits {
+        window: Duration::from_secs(5),
+        ..strict_limits()
+    };
+    let first = fetch(&slow_url, directory.path(), &first_limits);
     let second = async {
         aegis_updates_testbed::support::wait::wait_until(
             limits.deadline,
@@ -224,8 +249,9 @@ async fn concurrent_download_of_same_artifact_is_rejected() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn file_url_requires_its_own_allowlist_entry() {
+    pace_clock();
     let directory = tempfile::tempdir().unwrap();
     let source_dir = tempfile::tempdir().unwrap();
     let file = source_dir.path().join("server");
@@ -262,8 +288,9 @@ async fn file_url_requires_its_own_allowlist_entry() {
 
 /// The host tries the other members first, and uses the origin only if none returns the right
 /// bytes.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn member_sending_wrong_bytes_is_skipped() {
+    pace_clock();
     let origin = Origin::start().await;
     let url = origin.serve("server", bytes(), Mode::Normal);
     let client = client(&["http://"]);
@@ -291,8 +318,9 @@ async fn member_sending_wrong_bytes_is_skipped() {
 /// `upload://n1` names a binary that an operator uploaded to n1, which has since deleted it. The
 /// fetch must try the other members instead of waiting forever, and suggest uploading again with
 /// `--file` if none has it.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pruned_upload_is_fetched_from_another_member() {
+    pace_clock();
     let client = client(&["upload://"]);
     let (target, limits) = (FetchTarget::Binary(Digest::of(&bytes())), limits());
     let mut cluster = FakeCluster::new();

@@ -16,6 +16,8 @@ use aegis_updates_host::binary::{
 };
 use aegis_updates_server::http::transport::certificate::Certificate;
 use aegis_updates_testbed::support::origin::{Mode, Origin};
+use aegis_updates_testbed::support::paced_clock::pace_clock;
+use aegis_updates_testbed::support::ports::lease;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::time::Instant;
@@ -35,7 +37,7 @@ async fn fetch(allowed: &[&str], config: &FetchConfig, url: &str) -> Result<Vec<
 }
 
 /// Expects the download to fail. Returns the error as `code: message`, and whether the host would
-/// retry.
+/// retry. The time limit is on the paused clock.
 async fn fetch_error(allowed: &[&str], config: &FetchConfig, url: &str) -> (String, bool) {
     let started = Instant::now();
     let error = fetch(allowed, config, url).await.unwrap_err();
@@ -69,8 +71,9 @@ fn trusting(path: &Path) -> FetchConfig {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn redirect_requires_allowlist_and_drops_credentials() {
+    pace_clock();
     // The release page needs a token, and redirects to a signed URL on an object store.
     let (page, store) = (Origin::start().await, Origin::start().await);
     let signed_url = store.serve("asset?sig=horse", FILE.to_vec(), Mode::Normal);
@@ -111,8 +114,9 @@ async fn redirect_requires_allowlist_and_drops_credentials() {
 }
 
 /// The operator gave the URL of the release page instead of the URL of a file on it.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn html_page_is_rejected() {
+    pace_clock();
     let origin = Origin::start().await;
     let page = b"\n\n<!DOCTYPE html>\n<html>".to_vec();
     let url = origin.serve("releases/tag/v1.1.0", page, Mode::Normal);
@@ -120,8 +124,9 @@ async fn html_page_is_rejected() {
     assert!(text.contains("returned a web page") && !retryable, "{text}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn redirect_from_https_to_http_is_rejected() {
+    pace_clock();
     let directory = tempfile::tempdir().unwrap();
     let plain = Origin::start().await;
     let file = plain.serve("server", FILE.to_vec(), Mode::Normal);
@@ -137,8 +142,9 @@ async fn redirect_from_https_to_http_is_rejected() {
     assert_eq!(plain.request_count("server"), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn missing_content_length_is_accepted() {
+    pace_clock();
     let origin = Origin::start().await;
     let url = origin.serve("server", FILE.to_vec(), Mode::NoLength);
     let allowed = ["http://"];
@@ -156,8 +162,9 @@ async fn missing_content_length_is_accepted() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn interrupted_download_resumes() {
+    pace_clock();
     let origin = Origin::start().await;
     let serve_with = |mode| origin.serve("server", FILE.to_vec(), mode);
     let allowed = ["http://"];
@@ -178,8 +185,9 @@ async fn interrupted_download_resumes() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn digest_is_read_from_sha256sums() {
+    pace_clock();
     let origin = Origin::start().await;
     let url = origin.serve("v1/server", FILE.to_vec(), Mode::Normal);
     let client = |allowed: &str| {
@@ -235,8 +243,9 @@ async fn digest_is_read_from_sha256sums() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn download_uses_proxy_and_private_ca() {
+    pace_clock();
     let proxy = Origin::start().await;
     proxy.serve("server", FILE.to_vec(), Mode::Normal);
     let allowed = ["http://", "https://"];
@@ -302,12 +311,12 @@ async fn download_uses_proxy_and_private_ca() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_download_failure_has_a_specific_message() {
+    pace_clock();
     let origin = Origin::start().await;
-    let closed = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let closed_url = format!("http://{}/a", closed.local_addr().unwrap());
-    drop(closed);
+    let closed = lease();
+    let closed_url = format!("http://{}/a", closed.address());
     let file = |name: &str, mode| origin.serve(name, Vec::new(), mode);
     // The label is too long for DNS, so the lookup fails in the same way without a name server.
     let unknown_host = format!("nowhere.{}.invalid", "x".repeat(64));

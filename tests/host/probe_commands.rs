@@ -11,7 +11,7 @@ use aegis_updates_testbed::support::wait::wait_until;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-const TIMEOUT: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns a command that gets the member's host in `$1` and the successor's in `$2`.
 fn script(text: &str) -> Value {

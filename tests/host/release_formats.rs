@@ -4,21 +4,24 @@
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::plans::origins::Origins;
 use aegis_updates_host::binary::archive::select_binary;
-use aegis_updates_host::binary::{Client, FetchConfig, Limits, download_binary, published_digest};
+use aegis_updates_host::binary::{
+    Client, Error, FetchConfig, Limits, download_binary, published_digest,
+};
 use aegis_updates_testbed::simulation::random::Random;
 use aegis_updates_testbed::support::origin::{Mode, Origin};
+use aegis_updates_testbed::support::paced_clock::pace_clock;
 use aegis_updates_testbed::support::prerequisites::require_program;
 use axum::Router;
 use axum::http::{HeaderMap, StatusCode};
 use axum::routing::get;
 use tokio::net::TcpListener;
+use tokio::time::Instant;
 
 const TAR_FORMS: [&str; 6] = [
     "tar -cf - database dbctl",
@@ -103,8 +106,9 @@ fn client(url: &str) -> Client {
     .unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn checksum_is_found_in_any_combination_of_name_form_and_encoding() {
+    pace_clock();
     let (origin, mut random) = (Origin::start().await, Random::new(2));
     let client = client(&origin.url(""));
     for round in 0..150 {
@@ -162,33 +166,64 @@ async fn checksum_is_found_in_any_combination_of_name_form_and_encoding() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn download_waits_for_retry_after_and_identifies_itself() {
+    pace_clock();
+
+    // The delay is longer than the default, so a client that ignores the header retries too early.
     for status in [
         StatusCode::TOO_MANY_REQUESTS,
         StatusCode::SERVICE_UNAVAILABLE,
     ] {
-        let was_limited = Arc::new(AtomicBool::new(false));
-        let respond = async move |headers: HeaderMap| {
-            let status = match headers.get("user-agent") {
-                None => StatusCode::FORBIDDEN,
-                Some(_) if was_limited.swap(true, Ordering::SeqCst) => StatusCode::OK,
-                Some(_) => status,
-            };
-            (status, [("retry-after", "1")], "a release")
-        };
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://{}/", listener.local_addr().unwrap());
-        tokio::spawn(axum::serve(listener, Router::new().route("/db", get(respond))).into_future());
-        let (directory, digest) = (tempfile::tempdir().unwrap(), Digest::of(b"a release"));
-        download_binary(
-            &client(&url),
-            &format!("{url}db"),
-            directory.path(),
-            &digest,
-            &Limits::default(),
-        )
-        .await
-        .unwrap();
+        for retry_after in ["2", "Thu, 01 Jan 2026 00:00:02 GMT"] {
+            let (result, requests) = download_rate_limited(status, retry_after, 1).await;
+            result.unwrap();
+            assert_eq!(requests.len(), 2);
+            let waited = requests[1] - requests[0];
+            assert_eq!(waited.as_secs(), 2, "{status}, {retry_after}: {waited:?}");
+        }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn download_fails_on_a_long_or_repeated_retry_after() {
+    pace_clock();
+    for (retry_after, request_count) in [("21", 1), ("0", 4)] {
+        let (result, requests) =
+            download_rate_limited(StatusCode::TOO_MANY_REQUESTS, retry_after, 10).await;
+        assert!(
+            matches!(result, Err(Error::OriginRefused { status: 429, .. })),
+            "{result:?}"
+        );
+        assert_eq!(requests.len(), request_count, "{retry_after}");
+    }
+}
+
+/// Downloads from an origin that requires a user agent, and responds to the first `rejections`
+/// requests with `status`. Returns the result and the time of each request.
+async fn download_rate_limited(
+    status: StatusCode,
+    retry_after: &'static str,
+    rejections: usize,
+) -> (Result<(), Error>, Vec<Instant>) {
+    let requests = Arc::new(Mutex::new(Vec::new()));
+    let recorded = requests.clone();
+    let respond = async move |headers: HeaderMap| {
+        let mut recorded = recorded.lock().unwrap();
+        recorded.push(Instant::now());
+        let status = match headers.get("user-agent") {
+            None => StatusCode::FORBIDDEN,
+            Some(_) if recorded.len() > rejections => StatusCode::OK,
+            Some(_) => status,
+        };
+        let date = ("date", "Thu, 01 Jan 2026 00:00:00 GMT");
+        (status, [date, ("retry-after", retry_after)], "a release")
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let origin = format!("http://{}/", listener.local_addr().unwrap());
+    tokio::spawn(axum::serve(listener, Router::new().route("/db", get(respond))).into_future());
+    let (directory, digest) = (tempfile::tempdir().unwrap(), Digest::of(b"a release"));
+    let (url, limits) = (format!("{origin}db"), Limits::default());
+    let result = download_binary(&client(&origin), &url, directory.path(), &digest, &limits).await;
+    (result.map(drop), requests.lock().unwrap().clone())
 }

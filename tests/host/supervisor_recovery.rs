@@ -3,7 +3,6 @@
 //! processes and a fake cluster.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use aegis_updates_core::fleet::observation::{Notice, Report};
 use aegis_updates_core::host_machine::{Host as Machine, Ledger};
@@ -30,7 +29,7 @@ fn driver(host: &TestHost, cluster: &Arc<FakeCluster>) -> Driver {
     let settings = aegis::Settings {
         address: host.node.port.address(),
         node_id: host.node.id.clone(),
-        timeout: Duration::from_secs(1),
+        timeout: NODE_TIMEOUT,
         ca_file: None,
         tls_name: None,
         rejoin_evidence: RejoinEvidence::LocalHealth,

@@ -9,6 +9,7 @@ use aegis_updates_api::client::{Client, Endpoint, Error, Settings};
 use aegis_updates_api::problem::Problem;
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_server::http::transport::listen::serve_tcp;
+use aegis_updates_testbed::support::paced_clock::pace_clock;
 use axum::http::StatusCode;
 use axum::{Json, Router};
 use serde_json::json;
@@ -70,8 +71,9 @@ fn error_code(error: &Error) -> &str {
 
 /// The write had no effect, so the client must report the server's error instead of an unknown
 /// outcome.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn timeout_during_retry_reports_server_error() {
+    pace_clock();
     // The timeout expires while a retry is in flight.
     let error = post_to_failing_stub(&["no_leader"], RESPONSE_DELAY * 9 / 4).await;
     assert_eq!(error_code(&error), "no_leader", "{error}");
@@ -80,8 +82,9 @@ async fn timeout_during_retry_reports_server_error() {
 
 /// The first attempt may have been applied. A later attempt that had no effect does not rule that
 /// out.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unknown_outcome_survives_later_errors() {
+    pace_clock();
     for codes in [
         &["outcome_unknown", "no_leader"],
         &["outcome_unknown", "quorum_lost"],
@@ -92,8 +95,9 @@ async fn unknown_outcome_survives_later_errors() {
 }
 
 /// The first endpoint accepts connections but never responds, like a stopped process.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn frozen_endpoint_leaves_time_for_the_others() {
+    pace_clock();
     let frozen = TcpListener::bind("127.0.0.1:0")
         .await
         .expect("failed to bind a port");

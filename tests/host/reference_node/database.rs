@@ -8,7 +8,6 @@
 
 use std::fs;
 use std::process::Stdio;
-use std::time::Duration;
 
 use aegis_updates_testbed::support::http;
 use aegis_updates_testbed::support::node::{NODE_TIMEOUT, NodeSetup};
@@ -434,10 +433,7 @@ async fn shutdown_finishes_in_flight_request() {
             .status,
         200
     );
-    assert_eq!(
-        node.wait_for_exit(Duration::from_secs(5)).await,
-        Some(Ok(0))
-    );
+    assert_eq!(node.wait_for_exit(NODE_TIMEOUT).await, Some(Ok(0)));
     assert!(fs::read_to_string(log).unwrap().contains("saved, bye"));
 }
 

@@ -76,13 +76,14 @@ async fn hang_at_start() {
 #[tokio::test]
 async fn exit_after_delay() {
     let fixture = NodeFixture::new();
-    let mut node = fixture
-        .setup
-        .start_healthy(&fixture.release("exit-after=1500").path)
-        .await;
+    let release = fixture.release("exit-after=3600000");
+    let started = Instant::now();
+    let mut node = fixture.setup.start_healthy(&release.path).await;
     assert!(fixture.setup.put("key", "value").await);
     assert!(node.is_running());
+    fixture.setup.set_fault("exit-after=1500").await;
     assert_eq!(node.wait_for_exit(NODE_TIMEOUT).await, Some(Ok(1)));
+    assert!(started.elapsed() >= Duration::from_millis(1_500));
 }
 
 #[tokio::test]
@@ -90,8 +91,9 @@ async fn unhealthy_after_delay() {
     let fixture = NodeFixture::new();
     let mut node = fixture
         .setup
-        .start_healthy(&fixture.release("unhealthy-after=1500").path)
+        .start_healthy(&fixture.release("unhealthy-after=3600000").path)
         .await;
+    fixture.setup.set_fault("unhealthy-after=1500").await;
     wait_until(NODE_TIMEOUT, "the node becomes unhealthy", || async {
         fixture.health_status().await == Some(503)
     })
@@ -145,13 +147,17 @@ async fn keep_port() {
         .setup
         .start_healthy(&fixture.release("keep-port=1500").path)
         .await;
+    let started = Instant::now();
     node.stop().await;
     let bind = || TcpListener::bind(("127.0.0.1", fixture.setup.port.number));
-    assert!(bind().is_err(), "a child holds the port after the exit");
     wait_until(NODE_TIMEOUT, "the child releases the port", || async {
         bind().is_ok()
     })
     .await;
+    assert!(
+        started.elapsed() >= Duration::from_millis(1_500),
+        "a child holds the port after the exit"
+    );
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use aegis_updates_testbed::support::origin::{Mode, Origin};
+use aegis_updates_testbed::support::paced_clock::pace_clock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -41,8 +42,9 @@ async fn http_get(url: &str, limit: usize, time_limit: Duration) -> (String, Vec
 const LONG_TIMEOUT: Duration = Duration::from_secs(10);
 const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_origin_mode_behaves_as_documented() {
+    pace_clock();
     let origin = Origin::start().await;
     let file: Vec<u8> = (0..100_000_u32).map(|number| number as u8).collect();
     let serve_file = |name: &str, mode: Mode| origin.serve(name, file.clone(), mode);

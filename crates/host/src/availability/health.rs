@@ -194,7 +194,7 @@ mod tests {
         (outcome, *probe_count.lock().unwrap())
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn unhealthy_probe_resets_the_streak() {
         let (good, unhealthy) = (sample(true, "2.0.0"), sample(false, "2.0.0"));
         let streak = vec![good.clone(), good.clone(), good.clone()];
@@ -203,7 +203,7 @@ mod tests {
         assert_eq!((outcome, probe_count), (Ok(good), 6));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn repeated_wrong_version_fails_before_the_deadline() {
         let wrong_version = sample(true, "1.0.0");
         let (outcome, probe_count) = outcome(vec![
@@ -217,7 +217,7 @@ mod tests {
         assert_eq!((error.class(), probe_count), (Class::VersionMismatch, 4));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn flapping_never_passes() {
         let (good, unhealthy) = (sample(true, "2.0.0"), sample(false, "2.0.0"));
         let (outcome, _) = outcome(vec![good.clone(), good, unhealthy]).await;

@@ -206,7 +206,17 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("pid");
         let script = format!("sleep 600 & echo $! > {}; wait", file.display());
-        let error = probe(&script, Duration::from_secs(1)).await.unwrap_err();
+        let timeout = Duration::from_secs(300);
+        let expire_once_started = async {
+            while !std::fs::read_to_string(&file).is_ok_and(|pid| pid.ends_with('\n')) {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+            tokio::time::pause();
+            tokio::time::advance(timeout).await;
+            tokio::time::resume();
+            Ok(())
+        };
+        let error = tokio::try_join!(probe(&script, timeout), expire_once_started).unwrap_err();
         assert!(error.to_string().contains("timed out after"), "{error}");
         let pid = std::fs::read_to_string(&file).unwrap();
         // Signal delivery takes a moment. An orphan that has not been reaped still appears as a

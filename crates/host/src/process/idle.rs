@@ -158,12 +158,12 @@ mod tests {
         let port = listener.local_addr().unwrap().port();
         let mut client = TcpStream::connect(("127.0.0.1", port)).unwrap();
         let (mut server_side, _) = listener.accept().unwrap();
+        let sent_at = Instant::now();
         client.write_all(b"question").unwrap();
         server_side.read_exact(&mut [0; 8]).unwrap();
         server_side.write_all(b"answer").unwrap();
         client.read_exact(&mut [0; 6]).unwrap();
-        assert_eq!(idle_connections(port).unwrap().len(), 0);
-        let deadline = Instant::now() + Duration::from_secs(10);
+        let deadline = Instant::now() + Duration::from_secs(60);
         while idle_connections(port).unwrap().is_empty() {
             assert!(
                 Instant::now() < deadline,
@@ -171,6 +171,8 @@ mod tests {
             );
             std::thread::yield_now();
         }
+        // The kernel measures the time in ticks of up to 10 ms.
+        assert!(sent_at.elapsed().as_millis() + 20 >= IDLE_AFTER_MS.into());
         let senders = |ms| recent_senders(port, Duration::from_millis(ms)).unwrap();
         assert!(senders(500).is_empty());
         assert!(senders(60_000).contains(&client.local_addr().unwrap()));

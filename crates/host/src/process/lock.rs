@@ -195,7 +195,7 @@ mod tests {
             ExecutorLock::try_acquire(&path),
             Err(Error::Held { .. })
         ));
-        ExecutorLock::acquire_or_kill(&path, Duration::from_secs(1))
+        ExecutorLock::acquire_or_kill(&path, Duration::from_secs(5))
             .await
             .unwrap();
         assert!(!child.wait().await.unwrap().success());

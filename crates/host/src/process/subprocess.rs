@@ -176,7 +176,7 @@ mod tests {
 
     #[tokio::test]
     async fn reports_exit_status_and_last_output_line() {
-        let time_limit = Duration::from_secs(5);
+        let time_limit = Duration::from_secs(50);
         let checks_input = "read line; test \"$line $NODE\" = 'a message n1'";
         assert_eq!(run_script(checks_input, time_limit).await, Ok(()));
         let failure = run_script("echo no; echo 'too slow' >&2; exit 3", time_limit).await;

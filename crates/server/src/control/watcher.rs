@@ -43,7 +43,7 @@ impl Watcher {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn burst_causes_one_delayed_wakeup() {
         let (applied, receiver) = watch::channel(0);
         let mut watcher = Watcher::new(receiver);
@@ -54,12 +54,7 @@ mod tests {
             applied.send_replace(index);
         }
         watcher.changed().await.unwrap();
-        // The interval started slightly before the test read the clock.
-        assert!(
-            first_wakeup_at.elapsed() >= MIN_INTERVAL / 2,
-            "{:?}",
-            first_wakeup_at.elapsed()
-        );
+        assert_eq!(first_wakeup_at.elapsed(), MIN_INTERVAL);
         let next_wakeup = tokio::time::timeout(MIN_INTERVAL * 2, watcher.changed()).await;
         assert!(next_wakeup.is_err(), "no entry was applied after the burst");
     }

@@ -179,7 +179,7 @@ mod tests {
         Server::new(router, ListenerKind::Network, CancellationToken::new())
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn stalled_client_is_disconnected() {
         let (mut client, stream) = duplex(1_024);
         client
@@ -195,7 +195,7 @@ mod tests {
     }
 
     /// The whole response takes longer than the stall timeout, but no single write does.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn slow_client_receives_full_response() {
         let limit = Duration::from_secs(1);
         let (mut client, stream) = duplex(64 * 1_024);
