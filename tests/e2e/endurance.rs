@@ -1,22 +1,36 @@
-//! Tests that a host's disk and memory use stay flat over 300 rolls (rolling updates),
+//! Tests that a host's disk and memory use stay flat over 120 rolls (rolling updates),
 //! provided that the journal (the cluster's audit log) is exported and pruned regularly.
+//!
+//! Two hosts have a low Raft snapshot threshold, so that their use levels off early. The third keeps
+//! the default policy, under which only the periodic snapshot can purge its log.
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_fail_point::RAFT_SNAPSHOT_EVERY_ENV;
 use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli, run_cli_ok};
 use aegis_updates_testbed::support::wait::wait_for;
+use aegis_updates_testbed::timings::Timings;
 use aegis_updates_testbed::{scenarios, stage};
+use rocksdb::{DB, IteratorMode, Options};
 use serde_json::json;
 
 /// Default number of rolls. The environment variable `ROLLS` overrides it.
 ///
-/// Disk use is a sawtooth: the Raft log grows until a snapshot purges it and RocksDB compacts it.
-/// The peaks reach their full height after about 150 rolls, which the first half must cover.
-const ROLLS: usize = 300;
+/// The cluster state grows until it holds 50 plans, which the first half must cover.
+const ROLLS: usize = 120;
+/// The hosts whose resource use is measured, and the entries between their Raft snapshots.
+const MEASURED_HOSTS: [&str; 2] = ["n1", "n2"];
+const RAFT_SNAPSHOT_EVERY: u64 = 500;
+const DEFAULT_POLICY_HOST: &str = "n3";
+/// The interval between periodic Raft snapshots, plus a margin.
+const PERIODIC_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(6 * 60);
 /// The number of rolls after which the journal is pruned.
 const PRUNE_EVERY: usize = 10;
 /// Every third roll uses a new release. The others alternate between two known releases.
@@ -80,9 +94,10 @@ fn anonymous_memory(pid: u32) -> u64 {
     kib * 1024
 }
 
-/// Returns the highest current use of each resource on any host.
+/// Returns the highest current use of each resource on any measured host.
 fn highest_usage(cluster: &Cluster) -> Usage {
-    let hosts = cluster.hosts.iter().map(|host| {
+    let hosts = MEASURED_HOSTS.iter().map(|name| {
+        let host = cluster.host(name).unwrap();
         let mut usage = Usage {
             memory: anonymous_memory(host.daemon_pid().unwrap()),
             ..Usage::default()
@@ -115,10 +130,65 @@ fn max_binary_count(cluster: &Cluster) -> usize {
     hosts.max().unwrap()
 }
 
+/// Returns the first and last index in a host's Raft log. Returns `None` if the store cannot be read,
+/// as when the running daemon replaces one of its files.
+fn log_bounds(host: &Host) -> Option<(u64, u64)> {
+    let path = host.directory.join("updater/raft/db");
+    let store = DB::open_cf_for_read_only(&Options::default(), path, ["log"], false).ok()?;
+    let index_at = |end| {
+        let (key, _) = store
+            .iterator_cf(store.cf_handle("log")?, end)
+            .next()?
+            .ok()?;
+        Some(u64::from_be_bytes(key[..].try_into().unwrap()))
+    };
+    index_at(IteratorMode::Start).zip(index_at(IteratorMode::End))
+}
+
+async fn assert_logs_are_purged(cluster: &Cluster) {
+    let bounds = |name| log_bounds(cluster.host(name).unwrap());
+    for name in MEASURED_HOSTS {
+        let (first, last) =
+            wait_for(WAIT_TIMEOUT, "the Raft log is read", async || bounds(name)).await;
+        assert!(
+            last - first <= 2 * RAFT_SNAPSHOT_EVERY,
+            "{name} keeps entries {first} to {last}"
+        );
+    }
+    let description = "a periodic Raft snapshot purges the log";
+    wait_for(PERIODIC_SNAPSHOT_TIMEOUT, description, async || {
+        bounds(DEFAULT_POLICY_HOST).filter(|(first, _)| *first > 1)
+    })
+    .await;
+}
+
+/// Starts a cluster whose rolls do not wait for clients, because it has none.
+async fn start_cluster() -> Cluster {
+    let timings = Timings {
+        drain_grace: Millis(0),
+        ready_settle: Millis(0),
+        soak: Millis(0),
+        ..Timings::DEMO
+    };
+    let mut cluster = stage::cluster_with(timings, &Recipe::healthy("1.0.0")).await;
+    let threshold = (
+        RAFT_SNAPSHOT_EVERY_ENV.to_owned(),
+        RAFT_SNAPSHOT_EVERY.to_string(),
+    );
+    cluster.tools.environment.push(threshold);
+    for name in MEASURED_HOSTS {
+        cluster.host_mut(name).unwrap().stop().await.unwrap();
+        cluster.start_daemon(name).unwrap();
+        cluster.wait_for_api(name).await.unwrap();
+    }
+    stage::observe(&cluster).await;
+    cluster
+}
+
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "300 rolls take 50 minutes: cargo xtask suites endurance"]
+#[ignore = "120 rolls take minutes: cargo xtask suites endurance"]
 async fn disk_and_memory_stay_flat_over_many_rolls() {
-    let cluster = stage::cluster().await;
+    let cluster = start_cluster().await;
     let mut releases = Vec::new();
     for version in ["1.1.0", "1.2.0"] {
         let published = cluster.publish(&Recipe::healthy(version), version).await;
@@ -166,10 +236,12 @@ async fn disk_and_memory_stay_flat_over_many_rolls() {
     println!("{peaks}");
     assert!(first.max(second).wal <= WAL_BYTES_MAX, "WAL {peaks}");
     if rolls >= ROLLS {
-        // Steady growth doubles the peak. The teeth differ in height, because Raft snapshots follow
-        // a timer.
-        assert!(second.disk <= first.disk * 3 / 2, "disk {peaks}");
+        // Steady growth doubles the peak. A small store may also grow by a few table files, because
+        // RocksDB compacts only after four flushes.
+        let disk_max = (first.disk * 3 / 2).max(first.disk + MIB);
+        assert!(second.disk <= disk_max, "disk {peaks}");
         assert!(second.memory <= first.memory * 5 / 4, "memory {peaks}");
+        assert_logs_are_purged(&cluster).await;
     }
     // Old binaries are deleted once a minute.
     wait_for(3 * WAIT_TIMEOUT, "old binaries are deleted", async || {
