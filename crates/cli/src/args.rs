@@ -139,8 +139,10 @@ impl Cli {
         };
         let args: Vec<OsString> = args.collect();
         let format = requested_format(&args);
+        // Scripts rely on `-V` printing a single line.
+        let wants_build_details = args.iter().any(|arg| arg == "--version");
         Self::parse_args(args, detail).unwrap_or_else(|error| {
-            if error.kind() == ErrorKind::DisplayVersion {
+            if error.kind() == ErrorKind::DisplayVersion && wants_build_details {
                 let text = format!("{error}{}", build_details(commit));
                 // As in clap, a closed pipe is not an error.
                 let _ = std::io::stdout().write_all(text.as_bytes());
