@@ -42,7 +42,6 @@ fields! {
 }
 variants! {
     Format { Table, Json, Yaml, Name }
-    Failure { Client { 0 }, Usage { 0 }, NotConfirmed { 0 } }
     Verb {
         Roll, Top, Plan, Node, Release, Policy, Snapshot, Scope, Cache, Admin, Cluster, Token, Journal, Config,
         Adopt { config, port, name }, Doctor { config }, Serve, RunDatabase { config, detach, foreground },
@@ -60,9 +59,13 @@ variants! {
     NodeVerb {
         List, Show { node }, Label { node, labels }, Logs { node, lines }, Retry { node, plan }, Skip { node, plan },
         Drain, Undrain { node }, Arm { nodes, all }, Accept { node }, Leave { config },
-        ReleaseSlot { node, host_is_off }, MarkDown { node }, MarkUp { node },
+        ReleaseSlot { node, host_is_off }, MarkDown { node }, MarkUp { node }, Copies { node },
+        DeleteCopy { node, id }, AcknowledgeLoss { node },
     }
     RollVerbs { Roll, Restart, Rollback }
+}
+exact_variants! {
+    Failure { Client { 0: _ }, Usage { 0: String }, NotConfirmed { 0: String } }
 }
 traits! {
     [Debug + clap::Parser] for Cli;
@@ -78,6 +81,7 @@ traits! {
 async fn functions() {
     let _: Exit = run(any::<Globals>(), any::<Verb>()).await;
     let _: fn() -> Cli = Cli::read;
+    let _: fn(Option<&str>) -> Cli = Cli::read_with_commit;
     let _: fn(bool, &str, &str) -> Result<(), Failure> = typed;
     let _: &str = exit::HELP;
     let _: fn(&_, UpdateStatus) -> Exit = Exit::of_plan;

@@ -7,6 +7,7 @@ use std::num::NonZeroUsize;
 use aegis_updates::cli::{ConfigVerb, Exit};
 use aegis_updates::config::database::{
     Adapter, Commands, Condition, Counter, Endpoint, Http, Manager, MemberPointers, RejoinEvidence,
+    StopSignal,
 };
 use aegis_updates::config::load::Error;
 use aegis_updates::config::*;
@@ -40,7 +41,8 @@ fields! {
         environment: BTreeMap<String, String>, environment_file: Option<PathBuf>, working_dir: Option<PathBuf>,
         data_dir: Option<PathBuf>, user: Option<String>, open_files: Option<u64>, log: PathBuf,
         credentials_file: Option<PathBuf>, ca_file: Option<PathBuf>, tls_name: Option<String>, timeout: _,
-        rejoin_evidence: RejoinEvidence, http: Option<Http>,
+        rejoin_evidence: RejoinEvidence, http: Option<Http>, stop_signal: Option<StopSignal>,
+        carry_secrets: Option<bool>,
     }
     Commands { start: Vec<String>, status: Vec<String> }
     Http {
@@ -63,6 +65,8 @@ fields! {
         at_least: Option<u64>, if_missing: Option<bool>,
     }
     Counter { url: String, pointer: String, files: Vec<String> }
+}
+exact_fields! {
     check::Problem { key: &'static str, why: String }
     environment::Problem { line: usize, why: String }
 }
@@ -72,17 +76,22 @@ variants! {
     Adapter { Aegis, Http }
     Manager { Own, Systemd, Pm2, Command }
     RejoinEvidence { Peers, Own }
+    StopSignal { Terminate, Interrupt, Quit }
+}
+exact_variants! {
     Error {
-        Unreadable { path, why }, Malformed { source, why }, UnknownKey { source, key, nearest },
-        NotATable { variable, key },
+        Unreadable { path: PathBuf, why: String }, Malformed { source: String, why: String },
+        UnknownKey { source: String, key: String, nearest: Option<String> },
+        NotATable { variable: String, key: String },
     }
 }
 traits! {
     [Debug + Clone + Eq + Serialize + DeserializeOwned] for Config, Node, Tls, Database, Commands, Http, Endpoint;
-    [Debug + Clone + Eq + Serialize + DeserializeOwned] for Condition, Counter;
+    [Debug + Clone + Eq + Serialize + DeserializeOwned] for Condition, Counter, MemberPointers;
     [Debug + Clone + Eq + Serialize + DeserializeOwned + Default] for Cluster, Listen, Raft, Timeouts, Log, Tls;
     [Debug + Copy + Eq + Serialize + DeserializeOwned] for Manager;
-    [Debug + Copy + Eq + Serialize + DeserializeOwned + Default] for Profile, LogFormat, Adapter, RejoinEvidence;
+    [Debug + Copy + Eq + Serialize + DeserializeOwned + Default] for Profile, LogFormat, Adapter, RejoinEvidence,
+        StopSignal;
     [Debug + Clone + Eq + Display] for Problem;
     [Debug + Clone + Eq] for environment::Problem;
     [StdError + Clone + Eq] for Error;
@@ -131,7 +140,9 @@ fn sections(config: &Config) {
         &notify.slack_url_file,
         &notify.alertmanager_url_file,
     ];
-    let _: [&Vec<String>; 4] = [
+    let _: [&Vec<String>; 6] = [
+        &hooks.stop,
+        &hooks.after_start,
         &hooks.after_drain,
         &hooks.after_undrain,
         &hooks.restore,

@@ -1,7 +1,11 @@
 //! The released items of `daemon`.
 
+use std::io;
+use std::net::SocketAddr;
+
+use aegis_updates::binary::FileError;
 use aegis_updates::cli::{Cli, Exit, Globals, ServeArgs};
-use aegis_updates::config::Config;
+use aegis_updates::config::{Config, environment};
 use aegis_updates::daemon::*;
 use aegis_updates::maintenance::Hash32;
 
@@ -9,7 +13,7 @@ use super::*;
 
 const _: () = assert!(EXIT_STORAGE == 70 && EXIT_CONFIGURATION == 78);
 
-fields! {
+exact_fields! {
     DataDirectory {
         data_dir: PathBuf, raft: PathBuf, ledger: PathBuf, artifacts: PathBuf, backups: PathBuf, tls: PathBuf,
         trust: PathBuf, supervisor: PathBuf,
@@ -20,18 +24,21 @@ fields! {
     }
     Options { config_path: PathBuf, join: Option<_> }
 }
-variants! {
+exact_variants! {
     Error {
-        NoCluster, Form, Identity, Credentials, NoCredentials, Tls, Marker, Host, Process, Ledger, Lock,
-        Listen { address, source }, Store, Consensus, Start, Clock, Files, Fatal, Cloned { node, address }, Format,
+        NoCluster, Form { 0: FormError }, Identity { 0: _ }, Credentials { 0: _ }, NoCredentials, Tls { 0: String },
+        Marker { 0: _ }, Host { 0: HostError }, Process { 0: _ }, Ledger { 0: _ }, Lock { 0: _ }, Store { 0: _ },
+        Listen { address: SocketAddr, source: io::Error }, Consensus { 0: io::Error }, Start { 0: _ }, Format { 0: _ },
+        Clock { 0: io::Error }, Files { 0: FileError }, Fatal { 0: String }, Cloned { node: String, address: String },
     }
     FormError {
-        Identity, Member { cluster, node, data_dir }, Former, Credentials, Directories, Owned { cluster, marker },
-        Origins, Refused, Unreachable,
+        Identity { 0: _ }, Member { cluster: String, node: _, data_dir: PathBuf }, Former { 0: _ },
+        Credentials { 0: _ }, Directories { 0: FileError }, Owned { cluster: String, marker: PathBuf },
+        Origins { 0: String }, Refused { 0: _ }, Unreachable { 0: String },
     }
     HostError {
-        Adapter, Io, Address { address }, UnknownUser { user }, Environment { path, problem }, Pm2Home,
-        Keeper { program },
+        Adapter { 0: _ }, Io { 0: FileError }, Address { address: String }, UnknownUser { user: String },
+        Environment { path: PathBuf, problem: environment::Problem }, Pm2Home, Keeper { program: String },
     }
 }
 traits! {
@@ -46,6 +53,7 @@ async fn functions(config: Config, path: &Path, globals: &Globals) {
     let _: fn(&Config) -> DataDirectory = DataDirectory::of;
     let _: fn(&Config) -> Places = Places::of;
     let _: fn(&DataDirectory) -> PathBuf = DataDirectory::executor_lock;
+    let _: fn(&DataDirectory) -> PathBuf = DataDirectory::data_checks;
     let _: fn(&DataDirectory) -> Result<(), _> = DataDirectory::create;
     let _: Result<Option<Identity>, _> = Identity::load(path, &config.node.name);
     let _: fn(&Identity) -> _ = Identity::store;

@@ -9,6 +9,20 @@ use futures_util::future::BoxFuture;
 use super::*;
 
 fields! {
+    OtaManager { version: String, binary_url: Option<String>, sha256: Option<String>, config: OTAConfig }
+    ActivationReport {
+        decision: ActivationDecision, policy_reasons: Vec<ActivationReason>, plan_blockers: Vec<ActivationReason>,
+    }
+    ScopeStatus {
+        residency: Residency, transition: Transition, plan: Option<String>,
+        rollback_preference: Option<RollbackPreference>,
+    }
+    UpgradeProgress {
+        plan: String, version: String, started: bool, ready_count: usize, total_devices: usize, threshold: usize,
+        approvals: usize, approvals_needed: usize,
+    }
+}
+exact_fields! {
     MaintenanceServiceConfig { snapshot: SnapshotConfig, ota: OTAConfig, cache: CacheConfig }
     CacheConfig { source: Option<Source> }
     SnapshotConfig { proposal_timeout: Duration, approval_timeout: Duration, max_proposals: usize }
@@ -18,27 +32,30 @@ fields! {
     UpgradeStatus { active_upgrades: Vec<ActiveUpgrade> }
     ActiveUpgrade { version: String, ready_count: usize, total_devices: usize, threshold: usize }
     OTAConfig { readiness_timeout: Duration, max_pending: usize, soft_fork_auto_activate: bool }
-    OtaManager { version: String, binary_url: Option<String>, sha256: Option<String>, config: OTAConfig }
     SessionCompatibilityPlan { plan: String, partition_required: bool, in_flight: InFlightIncompatibilityAction }
     ActivationPolicy { cohorts: BTreeSet<String>, window: Option<Window>, approvals: usize }
     ActivationCandidate<'static> {
         cohort: Option<&str>, not_before_unix_ms: Option<u64>, hard_fork: bool, irreversible: bool, approvals: usize,
         takes_ms: u64, now_unix_ms: u64,
     }
-    ActivationReport {
-        decision: ActivationDecision, policy_reasons: Vec<ActivationReason>, plan_blockers: Vec<ActivationReason>,
-    }
     ActivationReason { code: String, detail: String }
 }
 variants! {
-    ActivationScope { Cluster, Named { 0 }, Nodes { 0 } }
+    CompatibilityClass { SoftFork, HardFork }
+}
+exact_variants! {
+    ActivationScope { Cluster, Named { 0: String }, Nodes { 0: Vec<String> } }
     InFlightIncompatibilityAction { Drain, Finish, Abort, Delegate }
     ActivationDecision { Allow, Defer, Deny }
-    Decision { Allow, Defer { 0 }, Deny { 0 } }
+    Decision { Allow, Defer { 0: Vec<Reason> }, Deny { 0: Vec<Reason> } }
     Reason {
-        NotScheduled, OtherCohort { 0 }, Outside { 0 }, TooEarly { left_ms }, Approvals, HardFork, Irreversible,
-        NotNewest, Active, Planned { 0 }, Live { 0 }, Held { 0 }, Refused { code, detail }, Unwell { 0 },
+        NotScheduled, OtherCohort { 0: String }, Outside { 0: Window }, TooEarly { left_ms: u64 }, Approvals, HardFork,
+        Irreversible, NotNewest, Active, Planned { 0: _ }, Live { 0: _ }, Held { 0: String },
+        Refused { code: &str, detail: String }, Unwell { 0: _ },
     }
+    Residency { LegacyOnly, Coexisting, TargetOnly }
+    Transition { Idle, AwaitingCutover, CuttingOver, RollingBack }
+    RollbackPreference { Automatic, Manual }
 }
 traits! {
     [Debug] for MaintenanceService;
@@ -46,7 +63,7 @@ traits! {
     [Debug + Clone + Default] for CacheConfig, ActivationPolicy;
     [Debug + Copy] for SnapshotConfig;
     [Debug + Copy + Default] for OtaPolicyEvaluator, OTAConfig, ActivationCandidate<'static>;
-    [Debug + Copy + Eq] for CurrentState, MaintenanceStatus;
+    [Debug + Copy + Eq] for CurrentState, MaintenanceStatus, CompatibilityClass;
     [Debug + Clone + Eq] for SnapshotProposal, CapturedSnapshot, UpgradeStatus, ActiveUpgrade, ActivationScope,
         SessionCompatibilityPlan;
     [Debug + Clone + Eq + From<Vec<Reason>>] for Decision;
@@ -55,8 +72,10 @@ traits! {
     [Debug + Display + Copy + Ord + Hash + FromStr + Serialize + DeserializeOwned] for Hash32;
     [Debug + Display + Clone + Eq + FromStr + Serialize + DeserializeOwned] for Window;
     [Debug + Copy + Default + Eq + Serialize + DeserializeOwned] for InFlightIncompatibilityAction;
-    [Debug + Clone + Eq] for ActivationReport;
-    [Debug + Copy + Eq + Serialize + DeserializeOwned] for ActivationDecision;
+    [Debug + Clone + Eq] for ActivationReport, ScopeStatus;
+    [Debug + Clone + Eq + Serialize] for UpgradeProgress;
+    [Debug + Copy + Eq + Serialize + DeserializeOwned] for ActivationDecision, Residency, Transition,
+        RollbackPreference;
     [Debug + Clone + Eq + Serialize + DeserializeOwned] for ActivationReason;
     [StdError + Clone + Eq] for Reason, Error;
 }
@@ -79,6 +98,10 @@ fn functions() {
     let _: fn(&Window, u64) -> Option<u64> = Window::left_ms;
     let _: fn(&Window, u64) -> u64 = Window::begins_in_ms;
     let _: fn(&Window) -> u64 = Window::length_ms;
+    let _: fn(&Window) -> String = Window::describe;
+    let _: fn(&Window) -> _ = Window::min_cluster_version;
+    let _: fn(RollbackPreference) -> &'static str = RollbackPreference::description;
+    let _: aegis_updates::binary::FailureClass = any::<FailureClass>();
     let _: fn(&Reason) -> &'static str = Reason::code;
     let _: fn(&ActivationPolicy, &ActivationCandidate) -> Vec<Reason> = ActivationPolicy::reasons;
     let _: fn(&OtaPolicyEvaluator, &ActivationPolicy, &ActivationCandidate) -> Decision =
@@ -108,6 +131,11 @@ async fn service(
     let () = service.cache_set("key", Vec::<u8>::new(), epoch).await?;
     let _: Vec<u8> = service.fetch_fresh("key").await?;
     let _: UpgradeStatus = service.upgrade_status().await?;
+    let _: Vec<UpgradeProgress> = service.upgrade_progress().await?;
+    let _: ScopeStatus = service.scope_status(&ActivationScope::Cluster).await?;
+    let _: CompatibilityClass = service.compatibility_class("id").await?;
+    let _: RollbackPreference = service.rollback_preference("id").await?;
+    let _: Option<FailureClass> = service.failure_class("id").await?;
     let _: OtaManager = service.ota("1.0.0");
     let manager: OtaManager = OtaManager::new("1.0.0", OTAConfig::default());
     let _: ActivationReport = OtaPolicyEvaluator::new()

@@ -1,15 +1,16 @@
 //! The released items of `orchestrator`, `rollback` and `version`.
 
-use aegis_updates::maintenance::Hash32;
 use aegis_updates::orchestrator::*;
-use aegis_updates::rollback::{restore_backup, rollback_node, rollback_nodes};
+use aegis_updates::rollback::{
+    Applied, BinaryError, Digest, restore_backup, rollback_node, rollback_nodes,
+};
 use aegis_updates::version::{ClusterVersionInfo, NodeVersion, VERSION, cluster_versions};
 
 use super::*;
 
 const _: [&str; 2] = [CONTROL_SOCKET_VARIABLE, VERSION];
 
-fields! {
+exact_fields! {
     ClusterNode { node_id: String, name: String, address: String, is_leader: bool }
     UpdatePlan {
         id: String, version: String, binary_url: String, sha256: String, status: UpdateStatus,
@@ -21,7 +22,7 @@ fields! {
     }
     ClusterVersionInfo { nodes: Vec<NodeVersion>, agree: bool }
 }
-variants! {
+exact_variants! {
     UpdateStatus { Pending, InProgress, Paused, RollingBack, Completed, Failed, RolledBack, Cancelled }
 }
 traits! {
@@ -35,7 +36,7 @@ traits! {
 
 async fn functions(
     path: &Path,
-    digest: &Hash32,
+    digest: &Digest,
     node: ClusterNode,
 ) -> Result<(), Box<dyn StdError>> {
     let orchestrator: UpdateOrchestrator = UpdateOrchestrator::new("binary", path);
@@ -47,6 +48,6 @@ async fn functions(
     let _: Result<UpdatePlan, Error> = orchestrator.get_plan("id");
     let _: Result<(), Error> = rollback_node(&orchestrator, "id", &node).await;
     let _: Result<(), Error> = rollback_nodes(&orchestrator, "id", &[node]).await;
-    restore_backup(path, path, digest).await?;
+    let _: Result<Applied, BinaryError> = restore_backup(path, path, digest).await;
     Ok(())
 }
