@@ -36,7 +36,7 @@ pub struct Cluster {
     daemons: [Option<Child>; 3],
     _origin: Origin,
     directory: TempDir,
-    /// Keeps other tests from using the same addresses.
+    /// Keeps other tests from using the same addresses, in this process and in others.
     _lock: File,
 }
 
@@ -71,8 +71,15 @@ impl Cluster {
             fs::create_dir(&home).unwrap();
             fs::write(home.join("config.toml"), configuration(node, &home)).unwrap();
         }
-        let origin =
-            Origin::for_directory(ORIGIN.parse().unwrap(), &directory.path().join("origin")).await;
+        // The previous test's server closes its listener asynchronously, possibly after that test
+        // has released the lock.
+        let files = directory.path().join("origin");
+        let bind = async || {
+            Origin::for_directory(ORIGIN.parse().unwrap(), &files)
+                .await
+                .ok()
+        };
+        let origin = wait::wait_for(TIMEOUT, "the release server's address is free", bind).await;
         Self {
             program: program.into(),
             environment: Vec::new(),

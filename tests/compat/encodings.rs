@@ -6,6 +6,8 @@
 //! cluster version that introduced it (`Apply::min_cluster_version`). Run with `UPDATE=1` to
 //! accept the change.
 
+use std::collections::BTreeSet;
+
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::access::token::Permission;
 use aegis_updates_core::base::digest::Digest;
@@ -17,17 +19,32 @@ use aegis_updates_core::fleet::observation::{Database, Notice, Observation, Repo
 use aegis_updates_core::releases::distribution::SharingPolicy;
 use aegis_updates_core::state_machine::apply::apply;
 use aegis_updates_core::state_machine::commands::{
-    AcceptPermit, AcknowledgeLoss, Change, Command, CreateToken, FormCluster, OpenMembership,
-    OpenTerm, PausePlan, PublishPolicy, RaiseVersion, RecordNoReturn, Settings, Tick,
+    AcceptPermit, AcknowledgeLoss, Apply as _, Change, Command, CreateToken, FormCluster,
+    OpenMembership, OpenTerm, PausePlan, PublishPolicy, RaiseVersion, RecordNoReturn, Settings,
+    Tick,
 };
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_core::state_machine::submission::{Position, RequestKey, Submission};
 use aegis_updates_core::state_machine::{persistence, table};
 use aegis_updates_server::control::machine::encode_submission;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/encodings.json");
 const ME: MemberId = MemberId(1);
+/// The newest cluster version that a release supports.
+const RELEASED_VERSION: Cluster = Cluster(3);
+/// The stored names of that release's commands. Extend this list only when you record a release.
+const RELEASED_COMMANDS: &str = "
+    AbortSnapshot AcceptPermit AcknowledgeLoss AdvanceAuthority AdvanceEpoch ApprovePlan
+    ApproveSnapshot ArmNode CancelPlan ChangeSettings ClearDrift CloseMembership CreatePlan
+    CreateToken DropScope EditPlan ExecutePlan FailHandoff FailNode FormCluster GiveUpNode Grant
+    HoldRolls InvalidateCache JoinCluster KeepMetadata KeepNotified KeepScope KeepUpload LabelNode
+    LeaveRevoked LiftQuarantine LoseQuorum MarkNodeDown MarkNodeUp MoveNode NoteBackup NoteCutOff
+    Observe OpenMembership OpenTerm OverrideGate PausePlan ProposeSnapshot PruneJournal
+    PublishPolicy QuarantineRelease RaiseVersion RecordNoReturn RecoverCluster ReleaseHold
+    ReleaseSlot ReplaceAdmin ReplaceAuthority RestoreBackups RestoreRecords ResumePlan RetryNode
+    RevertNode RevokeToken RollBackPlan RollNewest RotateToken ScheduleRolls SkipNode Tick
+    TrustRepository UndrainNode";
 
 /// Wraps a command in a log entry with fixed metadata.
 fn submission(name: &str, command: Command) -> Submission {
@@ -188,6 +205,32 @@ fn encodings_match_golden_file() {
         current == golden,
         "the encoding of log entries or rows has changed; run with UPDATE=1 if that is intended:\n{current}"
     );
+}
+
+/// A released daemon exits on an entry that it does not know, so no cluster version that it
+/// supports may allow one.
+#[test]
+fn new_commands_need_an_unreleased_cluster_version() {
+    // The error reads: unknown variant `?`, expected one of `a`, `b`.
+    let error = serde_json::from_str::<Command>(r#"{"?": {}}"#)
+        .unwrap_err()
+        .to_string();
+    let mut names: BTreeSet<_> = error.split('`').skip(3).step_by(2).collect();
+    for name in RELEASED_COMMANDS.split_whitespace() {
+        assert!(names.remove(name), "the released command {name} is missing");
+    }
+    for name in names {
+        let version = entries()
+            .iter()
+            .filter(|(_, entry)| json!(entry.command).get(name).is_some())
+            .map(|(_, entry)| entry.command.min_cluster_version())
+            .min()
+            .unwrap_or_else(|| panic!("add a sample of the new command {name} to `entries`"));
+        assert!(
+            version > RELEASED_VERSION,
+            "the new command {name} claims cluster version {version}, but needs one above {RELEASED_VERSION}"
+        );
+    }
 }
 
 /// Data that an older build wrote must decode to the same values.

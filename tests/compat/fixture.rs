@@ -20,6 +20,8 @@ pub const FORMAT_1: &str = "35a038b9";
 pub const FORMAT_2: &str = "4e5226d1";
 /// The commit of the release that wrote storage format 2 at cluster version 2.
 pub const VERSION_2: &str = "d02c4980";
+/// The commit of the release that wrote storage format 2 at cluster version 3.
+pub const VERSION_3: &str = "9b674a50";
 pub const MANIFEST: &str = "manifest.json";
 /// A plan that was never executed. It is pending in `Scene::InProgress`, and cancelled in the other
 /// scenes.

@@ -40,6 +40,7 @@ const FILES: [&str; 6] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs strace and libfaketime: cargo xtask test --real"]
 async fn migration_resumes_after_a_kill_at_every_write() {
     let (cluster, _) = fixture::unpack(FORMAT_1, Scene::InProgress).await;
     // The daemon binds this address right after the migration, so it exits there.

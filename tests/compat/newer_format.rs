@@ -31,6 +31,7 @@ fn assert_rejected(output: &Output, context: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
 async fn daemon_rejects_each_file_in_a_newer_format_and_leaves_it_unchanged() {
     let (cluster, _) = fixture::unpack(FORMAT_2, Scene::Paused).await;
     for (file, newer) in [
@@ -109,6 +110,7 @@ async fn backup_of_a_newer_cluster_version_is_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
 async fn marker_and_store_get_their_format_number_at_finalize() {
     let (mut cluster, _) = fixture::unpack(FORMAT_2, Scene::Paused).await;
     cluster.start_all().await;

@@ -2,8 +2,8 @@
 //! build wrote). Each test checks that the API still reports the recorded contents, and finishes
 //! the plan (a rolling update, or "roll") that was active.
 //!
-//! `FORMAT_1`, `FORMAT_2` and `VERSION_2` select the release by its storage format or cluster
-//! version, and `Scene` selects the status of the active plan.
+//! `FORMAT_1`, `FORMAT_2`, `VERSION_2` and `VERSION_3` select the release by its storage format or
+//! cluster version, and `Scene` selects the status of the active plan.
 
 use std::fs;
 
@@ -11,7 +11,9 @@ use aegis_updates_raft::pki::{self, Authority, Credentials};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, NEWEST_VERSION, NODES};
-use crate::fixture::{self, FORMAT_1, FORMAT_2, JOURNAL, Manifest, PENDING_PLAN, Scene, VERSION_2};
+use crate::fixture::{
+    self, FORMAT_1, FORMAT_2, JOURNAL, Manifest, PENDING_PLAN, Scene, VERSION_2, VERSION_3,
+};
 use crate::scenario::{self, NEW_VERSION, OLD_VERSION};
 
 /// Response fields that are not compared: display text, values derived from the current state, and
@@ -45,6 +47,7 @@ const LIVE_FIELDS: [&str; 11] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
 async fn format_1_roll_in_progress_completes() {
     let (cluster, manifest) = open(FORMAT_1, Scene::InProgress).await;
     complete(&cluster, &manifest).await;
@@ -52,6 +55,7 @@ async fn format_1_roll_in_progress_completes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
 async fn format_1_paused_roll_resumes_and_can_be_rolled_back() {
     let (cluster, manifest) = open(FORMAT_1, Scene::Paused).await;
     resume(&cluster, &manifest).await;
@@ -61,12 +65,14 @@ async fn format_1_paused_roll_resumes_and_can_be_rolled_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
 async fn format_1_rollback_in_progress_completes() {
     let (cluster, manifest) = open(FORMAT_1, Scene::RollingBack).await;
     roll_back(&cluster, &manifest).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
 async fn format_2_roll_in_progress_completes() {
     let (cluster, manifest) = open(FORMAT_2, Scene::InProgress).await;
     assert_cache_floors_hold(&cluster).await;
@@ -74,23 +80,27 @@ async fn format_2_roll_in_progress_completes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
 async fn format_2_paused_roll_resumes() {
     let (cluster, manifest) = open(FORMAT_2, Scene::Paused).await;
     resume(&cluster, &manifest).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
 async fn format_2_rollback_in_progress_completes() {
     let (cluster, manifest) = open(FORMAT_2, Scene::RollingBack).await;
     roll_back(&cluster, &manifest).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
 async fn format_2_export_verifies_and_backup_restores() {
     verify_export_and_restore_backup(FORMAT_2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
 async fn version_2_roll_in_progress_completes() {
     let (cluster, manifest) = open(VERSION_2, Scene::InProgress).await;
     assert_cache_floors_hold(&cluster).await;
@@ -100,6 +110,7 @@ async fn version_2_roll_in_progress_completes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
 async fn version_2_paused_roll_resumes_after_finalize() {
     let (cluster, manifest) = open(VERSION_2, Scene::Paused).await;
     scenario::finalize(&cluster).await;
@@ -111,17 +122,61 @@ async fn version_2_paused_roll_resumes_after_finalize() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
 async fn version_2_rollback_in_progress_completes() {
     let (cluster, manifest) = open(VERSION_2, Scene::RollingBack).await;
     roll_back(&cluster, &manifest).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
 async fn version_2_export_verifies_and_backup_restores() {
     verify_export_and_restore_backup(VERSION_2).await;
 }
 
-async fn verify_export_and_restore_backup(commit: &str) {
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
+async fn version_3_roll_in_progress_completes() {
+    let (cluster, manifest) = open(VERSION_3, Scene::InProgress).await;
+    assert_cache_floors_hold(&cluster).await;
+    complete(&cluster, &manifest).await;
+    assert_eq!(cluster.get("db1", "/cluster").await["version"], 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
+async fn version_3_paused_roll_resumes() {
+    let (cluster, manifest) = open(VERSION_3, Scene::Paused).await;
+    for node in NODES {
+        assert_policies_are_kept(&cluster, node).await;
+        assert_eq!(cluster.get(node, "/snapshots").await["approvals_needed"], 3);
+    }
+    resume(&cluster, &manifest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
+async fn version_3_rollback_in_progress_completes() {
+    let (cluster, manifest) = open(VERSION_3, Scene::RollingBack).await;
+    roll_back(&cluster, &manifest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
+async fn version_3_export_verifies_and_backup_restores() {
+    let cluster = verify_export_and_restore_backup(VERSION_3).await;
+    assert_policies_are_kept(&cluster, "db1").await;
+}
+
+/// Asserts that the node has the policies that `scenario::add_version_3_features` set.
+async fn assert_policies_are_kept(cluster: &Cluster, node: &str) {
+    let policies = cluster.get(node, "/policies/activation/cluster").await;
+    assert_eq!(policies["discovery"]["interval"], "7m", "{policies}");
+    assert_eq!(policies["sharing"]["enabled"], false, "{policies}");
+}
+
+/// Returns the new single-node cluster into which the backup was restored.
+async fn verify_export_and_restore_backup(commit: &str) -> Cluster {
     let (mut cluster, _) = fixture::unpack(commit, Scene::InProgress).await;
     cluster.run("db1", "journal verify journal.jsonl").await;
     // Replace db1's data with a new cluster, and restore the fixture's backup into that.
@@ -144,6 +199,7 @@ async fn verify_export_and_restore_backup(commit: &str) {
             .await
             .contains(NEW_VERSION)
     );
+    cluster
 }
 
 /// Starts the daemons on a fixture, and checks its contents on every node.

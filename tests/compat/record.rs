@@ -41,6 +41,9 @@ async fn record_fixture() {
     if ![fixture::FORMAT_1, fixture::FORMAT_2].contains(&commit.as_str()) {
         scenario::add_version_2_features(&cluster).await;
     }
+    if cluster.get("db1", "/cluster").await["version"].as_u64() >= Some(3) {
+        scenario::add_version_3_features(&cluster).await;
+    }
     if commit != fixture::FORMAT_1 {
         scenario::add_format_2_features(&cluster).await;
     }

@@ -197,6 +197,17 @@ pub async fn add_version_2_features(cluster: &Cluster) {
     save_output(cluster, "join.token", "cluster join-token --reusable").await;
 }
 
+/// Sets the policies and the setting that cluster version 3 introduced.
+pub async fn add_version_3_features(cluster: &Cluster) {
+    for command in [
+        "policy discovery 7m --yes",
+        "policy sharing off --yes",
+        "cluster set --snapshot-approvals 3 --yes",
+    ] {
+        cluster.run("db1", command).await;
+    }
+}
+
 /// Raises the cluster version to the newest. Retries until the leader knows what every member
 /// supports.
 pub async fn finalize(cluster: &Cluster) {
