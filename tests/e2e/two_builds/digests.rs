@@ -1,6 +1,6 @@
 //! Detects state divergence in a cluster that mixes two builds of aegis-updates.
 //!
-//! Polls every member for its build, its applied log index and the digest of its state. Members at
+//! Polls every member for its applied log index and the digest of its state. Members at
 //! the same index must report the same digest, whichever build they run.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,9 +10,12 @@ use std::time::Duration;
 use aegis_updates_testbed::api::Api;
 use futures_util::future::join_all;
 use serde_json::Value;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+
+use super::mixed_cluster::{Build, Builds};
 
 /// The endpoint that reports the responding member's own state digest.
 pub const STATE_PATH: &str = "/cluster?consistency=local&digest=true";
@@ -30,8 +33,7 @@ pub struct DigestSample {
     index: u64,
     digest: String,
     member: String,
-    /// The newest cluster version that the member supports, which identifies its build.
-    build: u64,
+    build: Build,
 }
 
 /// The result of comparing the samples.
@@ -46,18 +48,24 @@ pub struct Comparison {
 }
 
 impl DigestPoller {
-    pub fn start(api: Api) -> Self {
+    pub fn start(api: Api, builds: watch::Receiver<Builds>) -> Self {
         let stop = CancellationToken::new();
         let stopped = stop.clone();
         let task = tokio::spawn(async move {
             let mut samples = Vec::new();
             while !stopped.is_cancelled() {
+                let running = builds.borrow().clone();
                 let members = api.members.iter();
                 let requests =
                     members.map(|member| api.request(member, "GET", STATE_PATH, None, None));
                 // A member does not respond while its daemon is being replaced.
                 let responses = join_all(requests).await.into_iter().flatten();
-                samples.extend(responses.filter_map(|response| parse_sample(&response.body)));
+                // If a daemon was replaced meanwhile, either build may have responded.
+                if running == *builds.borrow() {
+                    samples.extend(
+                        responses.filter_map(|response| parse_sample(&response.body, &running)),
+                    );
+                }
                 sleep(POLL_INTERVAL).await;
             }
             samples
@@ -72,12 +80,13 @@ impl DigestPoller {
 }
 
 /// Parses a response, in which `asked` describes the responding member.
-fn parse_sample(body: &Value) -> Option<DigestSample> {
+fn parse_sample(body: &Value, builds: &Builds) -> Option<DigestSample> {
+    let member = body["asked"]["node"].as_str()?;
     Some(DigestSample {
         index: body["state"]["index"].as_u64()?,
         digest: body["state"]["digest"].as_str()?.to_owned(),
-        member: body["asked"]["node"].as_str()?.to_owned(),
-        build: body["asked"]["supports"]["newest"].as_u64()?,
+        member: member.to_owned(),
+        build: builds[member],
     })
 }
 
@@ -96,7 +105,7 @@ pub fn compare(sample_set: Vec<DigestSample>) -> Comparison {
         comparison.indexes +=
             usize::from(count_distinct(&sample_set, |sample| sample.member.clone()) > 1);
         comparison.across_builds +=
-            usize::from(count_distinct(&sample_set, |sample| sample.build.to_string()) > 1);
+            usize::from(count_distinct(&sample_set, |sample| format!("{:?}", sample.build)) > 1);
         if digests > 1 {
             comparison.mismatches.push(sample_set.into_iter().collect());
         }
@@ -128,9 +137,9 @@ fn detects_digest_mismatch_at_same_index() {
         build,
     };
     let good = vec![
-        make_sample("n1", 7, "aa", 1),
-        make_sample("n2", 7, "aa", 2),
-        make_sample("n2", 8, "bb", 2),
+        make_sample("n1", 7, "aa", Build::Released),
+        make_sample("n2", 7, "aa", Build::Current),
+        make_sample("n2", 8, "bb", Build::Current),
     ];
     let comparison = compare(good.clone());
     let counts = (
@@ -139,6 +148,6 @@ fn detects_digest_mismatch_at_same_index() {
         comparison.mismatches.len(),
     );
     assert_eq!(counts, (1, 1, 0));
-    let bad = [good, vec![make_sample("n3", 8, "cc", 2)]].concat();
+    let bad = [good, vec![make_sample("n3", 8, "cc", Build::Current)]].concat();
     assert_eq!(compare(bad).mismatches.len(), 1);
 }

@@ -2,6 +2,7 @@
 //! current build of aegis-updates while a plan updates the databases. A failed assertion prints
 //! every member's state and log.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -15,9 +16,11 @@ use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::timings::Timings;
 use aegis_updates_testbed::{scenarios, stage};
 use serde_json::{Value, json};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::digests::STATE_PATH;
+use super::raft_snapshot;
 
 /// Time for a plan over all nodes on a busy machine, during which every daemon is replaced once.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(240);
@@ -29,8 +32,12 @@ const ACTIVE_STATUSES: [&str; 3] = ["InProgress", "Paused", "RollingBack"];
 /// The newest cluster version that the current build supports.
 pub const NEWEST_VERSION: u32 = Supported::THIS_BUILD.newest.0;
 
+/// The build that each host runs, by node name.
+pub type Builds = BTreeMap<String, Build>;
+
 pub struct MixedCluster {
     pub cluster: Cluster,
+    pub builds: watch::Sender<Builds>,
     /// The newest cluster version that the released build supports. The cluster starts at it.
     pub released_version: u32,
     /// The directory of the daemon's binary. An upgrade replaces the binary as a package does, so
@@ -40,7 +47,7 @@ pub struct MixedCluster {
     pub replaced_daemons: usize,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Build {
     /// The release that `RELEASED_BUILD` names.
     Released,
@@ -74,11 +81,17 @@ impl MixedCluster {
         let binary_dir = tempfile::tempdir().unwrap();
         let mut tools = stage::tools(timings);
         tools.updater = Build::Released.install(binary_dir.path());
+        tools.environment = raft_snapshot::environment();
         let cluster = Cluster::form(tools, &Recipe::healthy("1.0.0"))
             .await
             .unwrap();
         let formed = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
+        let builds = cluster
+            .names()
+            .into_iter()
+            .map(|name| (name, Build::Released));
         Self {
+            builds: watch::Sender::new(builds.collect()),
             cluster,
             released_version: serde_json::from_value(formed["version"].clone()).unwrap(),
             install_dir: binary_dir,
@@ -94,6 +107,12 @@ impl MixedCluster {
 
     /// Stops a host's daemon gracefully, and starts `build` in its place.
     pub async fn replace_daemon(&mut self, name: &str, build: Build) {
+        self.stop(name).await;
+        self.start(name, build).await;
+        self.replaced_daemons += 1;
+    }
+
+    pub async fn stop(&mut self, name: &str) {
         let exit_status = self.cluster.host_mut(name).unwrap().stop().await.unwrap();
         let exit_status = format!("{exit_status}");
         // The daemon must exit cleanly.
@@ -102,20 +121,20 @@ impl MixedCluster {
             &format!("{name} stopped with {exit_status}"),
         )
         .await;
-        self.start(name, build).await;
-        self.replaced_daemons += 1;
     }
 
     /// Installs and starts `build` on a host. Returns once both the member and the leader report
-    /// that build.
+    /// the cluster versions of that build.
     pub async fn start(&mut self, name: &str, build: Build) {
         build.install(self.install_dir.path());
+        self.builds.send_modify(|builds| {
+            builds.insert(name.to_owned(), build);
+        });
         self.cluster.start_daemon(name).unwrap();
         let api_result = self.cluster.wait_for_api(name).await;
         let is_up = api_result.is_ok();
         self.ensure(is_up, &format!("{name} as {build:?}: {api_result:?}"))
             .await;
-        // The newest cluster version that each build supports identifies it.
         let newest = match build {
             Build::Released => self.released_version,
             Build::Current => NEWEST_VERSION,

@@ -1,14 +1,16 @@
 //! Tests a released build of aegis-updates and this build in one cluster of real daemons.
 //!
 //! Daemons are upgraded and downgraded host by host during rolls (rolling updates of the database).
+//! In each direction, the first host catches up from a Raft snapshot that the other build sends.
 //! `cluster finalize` then raises the cluster version, which selects the data formats in use, to
-//! the newest. After that, the released build must refuse to start.
+//! the newest. A released build that does not support that version must then refuse to start.
 //!
 //! `cargo xtask upgrade` runs this test once for each release with stored format 2.
 
 mod digests;
 mod mixed_cluster;
 mod processes;
+mod raft_snapshot;
 
 use std::process::Stdio;
 
@@ -43,7 +45,7 @@ async fn daemons_upgrade_and_downgrade_in_mid_roll_until_finalized() {
     timings.quorum_loss_grace = LONG_TIMEOUT;
     let mut mixed = MixedCluster::form(timings).await;
     let pids = DatabasePids::watch(&mixed.cluster);
-    let poller = DigestPoller::start(mixed.cluster.api.clone());
+    let poller = DigestPoller::start(mixed.cluster.api.clone(), mixed.builds.subscribe());
 
     // Replacing a daemon must not restart its database.
     upgrade_in_mid_roll(&mut mixed).await;
@@ -80,8 +82,7 @@ async fn daemons_upgrade_and_downgrade_in_mid_roll_until_finalized() {
         .ensure(comparison.mismatches.is_empty(), &message)
         .await;
     let message = format!("too few states were compared: {comparison}");
-    let spans_builds = across >= 2 || !mixed.has_newer_version();
-    mixed.ensure(indexes >= 10 && spans_builds, &message).await;
+    mixed.ensure(indexes >= 10 && across >= 2, &message).await;
 }
 
 /// Upgrades every daemon during a roll. The cluster cannot be finalized until the last one is
@@ -89,8 +90,7 @@ async fn daemons_upgrade_and_downgrade_in_mid_roll_until_finalized() {
 async fn upgrade_in_mid_roll(mixed: &mut MixedCluster) {
     let plan = mixed.begin_plan("1.1.0", &NAMES).await;
     for (index, name) in NAMES.into_iter().enumerate() {
-        check_plan_in_progress(mixed, &plan, index == 0).await;
-        mixed.replace_daemon(name, Build::Current).await;
+        replace_in_mid_roll(mixed, &plan, name, Build::Current).await;
         if index < 2 {
             assert_finalize_rejected(mixed, &NAMES[index + 1..]).await;
         }
@@ -103,8 +103,7 @@ async fn upgrade_in_mid_roll(mixed: &mut MixedCluster) {
 async fn downgrade_in_mid_roll(mixed: &mut MixedCluster) {
     let plan = mixed.begin_plan("1.2.0", &NAMES).await;
     for (index, name) in NAMES.into_iter().enumerate() {
-        check_plan_in_progress(mixed, &plan, index == 0).await;
-        mixed.replace_daemon(name, Build::Released).await;
+        replace_in_mid_roll(mixed, &plan, name, Build::Released).await;
         assert_finalize_rejected(mixed, &NAMES[..=index]).await;
     }
     mixed.wait_for_completion(&plan).await;
@@ -204,18 +203,18 @@ async fn check_old_daemon_refuses_to_start(mixed: &mut MixedCluster) -> usize {
     refusals.len()
 }
 
-/// Prints the plan's status. If `just_started`, asserts that the plan is in progress. On a fast
-/// machine it may end before the later daemon swaps.
-async fn check_plan_in_progress(mixed: &MixedCluster, plan: &str, just_started: bool) {
+/// Replaces a daemon while `plan` runs. The first host catches up from a Raft snapshot, and the plan
+/// must be in progress for it. On a busy machine the plan may end before the later hosts.
+async fn replace_in_mid_roll(mixed: &mut MixedCluster, plan: &str, name: &str, build: Build) {
     let status = mixed.status(plan).await.unwrap_or_default();
-    println!("{plan} is {status} while a daemon is replaced");
-    let is_in_progress = status == "InProgress";
-    mixed
-        .ensure(
-            is_in_progress || !just_started,
-            &format!("{plan} is {status}"),
-        )
-        .await;
+    let message = format!("{plan} is {status} while the daemon on {name} is replaced");
+    println!("{message}");
+    if name == NAMES[0] {
+        mixed.ensure(status == "InProgress", &message).await;
+        raft_snapshot::replace_daemon(mixed, name, build).await;
+    } else {
+        mixed.replace_daemon(name, build).await;
+    }
 }
 
 /// Asserts that every member rejects `finalize`, and names `old_members` as the reason.
