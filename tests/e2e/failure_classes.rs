@@ -1,6 +1,7 @@
 //! Tests each failure class (the machine-readable cause of a failed plan) by following the runbook
 //! for a failed rollout. The plan reports the class, rolls back automatically or on an operator's
-//! command, and leaves its nodes on the old release.
+//! command, and leaves its nodes on the old release. Scripts depend on the class and on the exit
+//! code, so each case pins both. `tests/interfaces/failures.rs` does the same for the rehearsal.
 //!
 //! `quorum_lost` is covered in `quorum_loss`, and `release_revoked` in `signed_releases`. No
 //! rollout ends with `partition_required`, which is the class of a node that is partitioned during
@@ -21,13 +22,12 @@ use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::rules::access_control;
 use aegis_updates_testbed::secrets::Secrets;
-use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli_ok, scope_status};
-use aegis_updates_testbed::support::wait::wait_until;
+use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli, run_cli_ok, scope_status};
 use aegis_updates_testbed::trace::Trace;
 use aegis_updates_testbed::{scenarios, stage};
-use rustix::process::geteuid;
 use serde_json::{Value, json};
 
+use self::Cause::{Canary, DiskFull, FileRemoved, NoWorkingDirectory, Release, Route, WrongDigest};
 use crate::roll_tracker::assert_all_run;
 use crate::rounds::fault_cluster::TIMINGS;
 
@@ -56,36 +56,67 @@ enum Cause {
     Canary,
 }
 
-/// Each case is the expected class, how to provoke it, and the plan's failure policy.
-const CASES: [(Class, Cause, OnNodeFailure); 11] = [
-    (Class::StagingFailed, Cause::WrongDigest, RollbackAll),
-    (Class::DiskFull, Cause::DiskFull, RollbackAll),
-    (Class::DrainFailed, Cause::Route("drain"), RollbackAll),
-    (Class::FlushFailed, Cause::Route("flush"), RollbackAll),
-    (Class::ApplyFailed, Cause::FileRemoved, Pause),
-    (
-        Class::LauncherActivationFailed,
-        Cause::NoWorkingDirectory,
-        Pause,
-    ),
-    (
-        Class::HealthGateFailed,
-        Cause::Release("never-healthy"),
-        RollbackAll,
-    ),
-    (
-        Class::HealthGateFailed,
-        Cause::Release("hang-at-start"),
-        RollbackAll,
-    ),
-    (
-        Class::VersionMismatch,
-        Cause::Release("wrong-version"),
-        RollbackAll,
-    ),
-    (Class::RejoinFailed, Cause::Route("undrain"), Pause),
-    (Class::ManualRollbackRequested, Cause::Canary, Pause),
-];
+/// A cause and the plan's failure policy, followed by the released failure class and exit code.
+type Case = (Cause, OnNodeFailure, &'static str, i32);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failures_before_the_restart() {
+    check(&[
+        (WrongDigest, RollbackAll, "staging_failed", 10),
+        (Route("drain"), RollbackAll, "drain_failed", 11),
+        (Route("flush"), RollbackAll, "flush_failed", 11),
+        (FileRemoved, Pause, "apply_failed", 13),
+    ])
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failures_to_start() {
+    check(&[
+        (NoWorkingDirectory, Pause, "launcher_activation_failed", 13),
+        (
+            Release("hang-at-start"),
+            RollbackAll,
+            "health_gate_failed",
+            11,
+        ),
+    ])
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failures_of_verification() {
+    check(&[
+        (
+            Release("never-healthy"),
+            RollbackAll,
+            "health_gate_failed",
+            11,
+        ),
+        (
+            Release("wrong-version"),
+            RollbackAll,
+            "version_mismatch",
+            11,
+        ),
+    ])
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failures_after_verification() {
+    check(&[
+        (Route("undrain"), Pause, "rejoin_failed", 13),
+        (Canary, Pause, "manual_rollback_requested", 13),
+    ])
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root: cargo xtask test --real"]
+async fn full_disk_fails_staging() {
+    check(&[(DiskFull, RollbackAll, "disk_full", 10)]).await;
+}
 
 /// Starts a cluster in which every `Cause` can be injected by creating or moving a file.
 async fn setup() -> Cluster {
@@ -144,16 +175,15 @@ impl Drop for InjectedFault {
     }
 }
 
-/// Returns a plan's request body and the fault that makes the plan fail, or `None` if this machine
-/// cannot inject that fault.
+/// Returns a plan's request body and the fault that makes the plan fail.
 async fn prepare_failing_plan(
     cluster: &Cluster,
     version: &str,
     cause: Cause,
     on_failure: OnNodeFailure,
-) -> Option<(Value, InjectedFault)> {
+) -> (Value, InjectedFault) {
     let recipe = match cause {
-        Cause::Release(fault) => Recipe::faulty(version, fault),
+        Release(fault) => Recipe::faulty(version, fault),
         _ => Recipe::healthy(version),
     };
     let (release, url) = cluster.publish(&recipe, version).await.unwrap();
@@ -163,63 +193,71 @@ async fn prepare_failing_plan(
     for wait in ["drain_grace", "ready_settle", "soak"] {
         deadlines[wait] = json!("100ms");
     }
-    (deadlines["verify"], deadlines["rejoin"]) = (json!("6s"), json!("2s"));
+    // Shorten only the deadline that must expire, so that a busy machine cannot change the class.
+    match cause {
+        Release("never-healthy" | "hang-at-start") => deadlines["verify"] = json!("6s"),
+        Route("undrain") => deadlines["rejoin"] = json!("2s"),
+        _ => {}
+    }
     let move_aside = |path: PathBuf| {
         fs::rename(&path, path.with_extension("aside")).unwrap();
         InjectedFault::MovedAside(path)
     };
     let injected = match cause {
-        Cause::Release(_) => InjectedFault::None,
-        Cause::Route(route) => move_aside(cluster.origin.as_ref().unwrap().path(route)),
-        Cause::NoWorkingDirectory => move_aside(cluster.directory().join("place")),
-        Cause::WrongDigest => {
+        Release(_) => InjectedFault::None,
+        Route(route) => move_aside(cluster.origin.as_ref().unwrap().path(route)),
+        NoWorkingDirectory => move_aside(cluster.directory().join("place")),
+        WrongDigest => {
             body["sha256"] = json!("0".repeat(64));
             InjectedFault::None
         }
-        Cause::Canary => {
+        Canary => {
             body["strategy"]["canary"] = json!(1);
             InjectedFault::None
         }
-        Cause::FileRemoved => {
+        FileRemoved => {
             fs::write(cluster.directory().join("remove"), "").unwrap();
             InjectedFault::Created(cluster.directory().join("remove"))
         }
-        Cause::DiskFull => {
+        DiskFull => {
             let mount_point = cluster.hosts[1].directory.join("updater/artifacts");
             let mut mount = Command::new("mount");
             mount
                 .args(["-t", "tmpfs", "-o", "size=64k,mode=700", "tmpfs"])
                 .arg(&mount_point);
-            (geteuid().is_root() && mount.status().ok()?.success())
-                .then(|| InjectedFault::Mounted(mount_point))?
+            assert!(mount.status().unwrap().success(), "mounting needs root");
+            InjectedFault::Mounted(mount_point)
         }
     };
-    Some((body, injected))
+    (body, injected)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn each_failure_class_is_reported_and_rolled_back() {
+/// Follows a plan until it ends or pauses, as a script does. Returns the exit code and the plan.
+async fn watch(cluster: &Cluster, plan: &str) -> (i32, Value) {
+    let arguments = ["plan", "watch", plan, "--timeout", "5m", "-o", "json"];
+    let output = run_cli(cluster, "n3", &arguments).await;
+    let mut document: Value = serde_json::from_slice(&output.stdout).unwrap();
+    (output.status.code().unwrap(), document["plan"].take())
+}
+
+/// Runs the cases one after another on a new cluster.
+async fn check(cases: &[Case]) {
     let cluster = setup().await;
     let observer = stage::observe(&cluster).await;
-    for (number, (class, cause, on_failure)) in CASES.into_iter().enumerate() {
-        let version = format!("1.{}.0", number + 1);
-        let Some((body, injected)) =
-            prepare_failing_plan(&cluster, &version, cause, on_failure).await
-        else {
-            println!("skipped: {class} needs root");
-            continue;
-        };
-        let plan = cluster.api.start_plan(&body, &version).await.unwrap();
-        let shown = async || {
-            let shown = cluster
-                .api
-                .get(&format!("/plans/{plan}"), WAIT_TIMEOUT)
-                .await;
-            shown.unwrap()["plan"].take()
-        };
+    for (minor, &(cause, on_failure, class_name, expected_exit)) in (1..).zip(cases) {
+        let class: Class = serde_json::from_value(json!(class_name)).unwrap();
+        let version = format!("1.{minor}.0");
+        let (body, injected) = prepare_failing_plan(&cluster, &version, cause, on_failure).await;
+        let plan = cluster
+            .api
+            .start_plan(&body, &version)
+            .await
+            .unwrap()
+            .to_string();
+        let (exit, shown) = watch(&cluster, &plan).await;
+        assert_eq!(exit, expected_exit, "{cause:?}: {shown}");
         if on_failure == Pause {
-            let is_paused = async || shown().await["status"] == "Paused";
-            wait_until(WAIT_TIMEOUT, "the plan is paused", is_paused).await;
+            assert_eq!(shown["status"], "Paused", "{cause:?}: {shown}");
             // The runbook checks the failure class before it acts. A plan that paused after its
             // canary has none yet.
             let failure = scope_status(&cluster, "all").await.failure;
@@ -230,10 +268,10 @@ async fn each_failure_class_is_reported_and_rolled_back() {
             drop(injected);
             run_cli_ok(&cluster, "n3", &["--yes", "rollback"]).await;
         }
+        let (_, shown) = watch(&cluster, &plan).await;
+        assert_eq!(shown["failure"], class_name, "{cause:?}: {shown}");
         stage::assert_rolled_back(&cluster, class).await;
         assert_all_run(&cluster, &observer, &cluster.installed).await;
-        let shown = shown().await;
-        println!("{class}: {} {}", shown["status"], shown["detail"]);
     }
     // No failure may have leaked the password or any other secret.
     let mut secrets = Secrets::collect(&cluster);
@@ -262,7 +300,7 @@ async fn hard_fork_fails_if_a_host_is_unreachable() {
     (deadlines["drain_grace"], deadlines["drain"]) = (json!("6s"), json!("3s"));
     deadlines["in_flight"] = json!("abort");
     let from_ms = cluster.tools.clock.now_ms();
-    cluster.api.start_plan(&body, "fork").await.unwrap();
+    let plan = cluster.api.start_plan(&body, "fork").await.unwrap();
     let mut journal = Journal::new(cluster.api.clone());
     // Kill n2's daemon as soon as it starts to drain.
     let drains = |fact: &Fact| matches!(fact, Fact::StepEntered { node, step: Step::Draining, .. } if node.as_str() == "n2");
@@ -281,6 +319,8 @@ async fn hard_fork_fails_if_a_host_is_unreachable() {
     );
     cluster.start_daemon("n2").unwrap();
     stage::assert_rolled_back(&cluster, Class::Unreachable).await;
+    let (exit, shown) = watch(&cluster, &plan.to_string()).await;
+    assert_eq!((exit, &shown["failure"]), (11, &json!("unreachable")));
     assert_all_run(&cluster, &observer, &cluster.installed).await;
     for name in cluster.names() {
         assert_eq!(observer.observations().starts(&name, from_ms), 0, "{name}");
