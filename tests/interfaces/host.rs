@@ -102,11 +102,15 @@ impl Host {
         let mut serve = self.command("serve --config");
         serve.arg(self.path("config.toml"));
         self.daemon = Some(serve.stdout(Stdio::null()).stderr(log).spawn().unwrap());
+        self.wait_until_healthy();
+        formed
+    }
+
+    pub fn wait_until_healthy(&self) {
         self.wait_until("the database is healthy", || {
             let node = &self.json("node list")["nodes"][0];
             node["healthy"] == true && node["ready"] == true && node["installed"].is_string()
         });
-        formed
     }
 
     /// Joins the other host's cluster without starting a daemon. Returns the JSON output of `cluster join`.
@@ -119,7 +123,13 @@ impl Host {
     /// Builds a release of the database. Returns the arguments that roll it out quickly.
     pub fn release(&self, version: &str) -> String {
         let release = Recipe::healthy(version).build(&self.path(version));
-        let (path, sha256) = (release.path.display(), release.sha256);
+        self.roll_arguments(version, &release.sha256)
+    }
+
+    /// Returns the arguments that quickly roll out the file named `version` in this host's directory.
+    pub fn roll_arguments(&self, version: &str, sha256: &str) -> String {
+        let path = self.path(version);
+        let path = path.display();
         format!(
             "{version} --url file://{path} --sha256 {sha256} --allow-downtime --drain-grace 10ms --ready-settle 10ms"
         )

@@ -14,6 +14,7 @@
 mod cli;
 mod config;
 mod deprecated;
+mod failures;
 mod host;
 mod manifest;
 mod names;
@@ -31,6 +32,14 @@ use serde_json::Value;
 #[test]
 fn commands_flags_and_names_are_kept() {
     assert_compatible(&source_manifests());
+}
+
+#[test]
+fn short_version_flag_prints_one_line() {
+    let output = host::command().arg("-V").output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let line = concat!("aegis-updates ", env!("CARGO_PKG_VERSION"), "\n");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), line);
 }
 
 #[test]
@@ -64,14 +73,18 @@ fn output_exit_codes_and_metrics_are_kept() {
 }
 
 #[test]
+fn failed_rolls_keep_their_exit_codes_and_classes() {
+    assert_compatible(&[("failures", failures::manifest())]);
+}
+
+#[test]
 #[ignore = "writes the manifests of the release named by RELEASE"]
 fn record() {
-    let Ok(commit) = std::env::var("RELEASE") else {
-        return eprintln!("skipped: set RELEASE to the commit to record");
-    };
+    let commit = std::env::var("RELEASE").expect("set RELEASE to the commit to record");
     let mut manifests = scenario::observe();
     manifests.extend(api_manifests());
     manifests.push(("config", config::manifest()));
+    manifests.push(("failures", failures::manifest()));
     // If another binary is being recorded, this checkout's source does not describe it.
     if std::env::var_os(host::BINARY_VARIABLE).is_none() {
         manifests.extend(source_manifests());
