@@ -293,10 +293,32 @@ pub(crate) fn from_raft(membership: &RaftMembership) -> Membership {
 /// Converts a membership to openraft's type. Fails if a voter set is empty or contains an ID
 /// without a node. A working cluster never writes either.
 fn to_raft(membership: Membership) -> io::Result<RaftMembership> {
-    RaftMembership::new(membership.voters, membership.nodes).map_err(|error| {
+    let invalid = |reason: &dyn std::fmt::Display| {
         io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("invalid Raft membership: {error}"),
+            format!("invalid Raft membership: {reason}"),
         )
-    })
+    };
+    if membership.voters.iter().any(|voters| voters.is_empty()) {
+        return Err(invalid(&"a voter set is empty"));
+    }
+    RaftMembership::new(membership.voters, membership.nodes).map_err(|error| invalid(&error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn membership_without_a_possible_quorum_is_rejected() {
+        let convert = |voters| {
+            to_raft(Membership {
+                voters,
+                nodes: [].into(),
+            })
+        };
+        assert!(convert(vec![]).is_ok(), "a new store has no voter sets");
+        assert!(convert(vec![[].into()]).is_err());
+        assert!(convert(vec![[1].into()]).is_err());
+    }
 }

@@ -192,14 +192,12 @@ async fn leader_finishes_abandoned_joint_change() {
     let cluster = TestCluster::new(3).await;
     cluster.wait_for_voters(3).await;
     let leader = cluster.leader();
-    let index = (leader + 1) % 3;
-    let member = cluster.members[index].id();
     let member_service = cluster.member_service(leader);
     let mut change = Box::pin(
         member_service
             .replica()
             .member()
-            .demote(member.0, WAIT_TIMEOUT),
+            .demote_all_others(WAIT_TIMEOUT),
     );
     // Poll the change only once, so that its second entry is never proposed.
     assert!(futures_util::poll!(&mut change).is_pending());
@@ -208,7 +206,7 @@ async fn leader_finishes_abandoned_joint_change() {
     })
     .await;
     drop(change);
-    // The member is promoted again automatically, because the log holds no operator's demotion.
+    // The members are promoted again automatically, because the log holds no operator's demotion.
     cluster.wait_for_voters(3).await;
     cluster.shutdown().await;
 }

@@ -109,9 +109,16 @@ impl Member {
         .await
     }
 
-    /// Completes a change that was left in joint consensus. The task that starts a change also
-    /// proposes its second step, so the change stalls if that task crashes or times out. If
-    /// `retain` is true, removed voters become learners.
+    /// Demotes every other voter. With three or more voters, this takes joint consensus.
+    #[cfg(feature = "testing")]
+    pub async fn demote_all_others(&self, timeout: Duration) -> Result<(), MembershipError> {
+        let change = ChangeMembers::ReplaceAllVoters(BTreeSet::from([self.0.id]));
+        self.change(change, true, timeout).await
+    }
+
+    /// Completes a change that was left in joint consensus. This build changes a voter in one entry,
+    /// but a leader of an earlier release takes two, and can stop between them. If `retain` is true,
+    /// removed voters become learners.
     pub async fn finish_membership_change(
         &self,
         retain: bool,

@@ -170,7 +170,7 @@ impl ElectionDriver {
         timeout(time_limit, new_term).await.is_ok()
     }
 
-    /// Enables openraft's election timer unless another member is an active leader, and returns the
+    /// Enables openraft's election timer unless another leader was in contact recently. Returns the
     /// delay until the next call. A leader needs the timer to recover from a failed transfer.
     fn switch_election_timer(&self) -> Duration {
         let heartbeat = Duration::from_millis(self.timing.heartbeat_ms);

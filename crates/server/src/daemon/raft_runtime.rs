@@ -2,16 +2,6 @@
 //!
 //! Heartbeats and votes must be handled within milliseconds. They must not wait behind API
 //! requests, plans or database probes, or behind other processes on a busy host.
-//!
-//! # Raft's safety requires exactly one worker thread
-//!
-//! In openraft 0.10.0-alpha.37, a replication task checks that its leader is still current, and then
-//! reads the commit index (`StreamState::next_request`). If Raft's core runs between those reads,
-//! the request combines an old term's entries with a later term's commit index, and a follower can
-//! apply an entry that was never committed. There is no `.await` between the reads, so this cannot
-//! happen while both tasks share one thread. For the same reason, do not drive Raft with `block_on`.
-//!
-//! openraft 0.10.2 fixes this: <https://github.com/databendlabs/openraft/issues/2245>.
 
 use std::io;
 
@@ -27,8 +17,6 @@ pub(crate) struct RaftRuntime(Option<Runtime>);
 
 impl RaftRuntime {
     pub(crate) fn start() -> io::Result<Self> {
-        // A second worker would be unsafe: see the module documentation. An explicit count also
-        // overrides `TOKIO_WORKER_THREADS`.
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name("consensus")
@@ -84,7 +72,7 @@ mod tests {
             (workers, thread::current().id(), spawned_on.unwrap())
         });
         let (workers, started_on, spawned_on) = observed.await.unwrap();
-        assert_eq!(workers, 1, "openraft is only safe on one worker thread");
+        assert_eq!(workers, 1);
         assert_eq!(started_on, spawned_on);
         assert_ne!(started_on, thread::current().id());
     }
