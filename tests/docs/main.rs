@@ -10,6 +10,7 @@ mod configuration;
 mod links;
 mod machine_paths;
 mod reference;
+mod skipped_tests;
 mod state_diagrams;
 mod tutorial;
 
