@@ -29,6 +29,7 @@ async fn send(rig: &Rig, request: ApiRequest) -> serde_json::Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "fills a table to its limit: cargo xtask test --real"]
 async fn largest_backup_restores_with_holds_and_labels() {
     let old = rig(2).await;
     let keys: Vec<String> = (0..CACHE_FLOORS_MAX)

@@ -48,7 +48,7 @@ use serde_json::{Value, json};
 /// `http` group only) and its case function.
 macro_rules! refusals {
     (
-        http { $($http:ident $status:literal $http_case:ident,)* }
+        http { $($(#[$attribute:meta])* $http:ident $status:literal $http_case:ident,)* }
         member { $($member:ident $member_case:ident,)* }
         internal { $($internal:ident $internal_case:ident,)* }
     ) => {
@@ -64,6 +64,7 @@ macro_rules! refusals {
 
         mod over_http {
             $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            $(#[$attribute])*
             async fn $http_case() {
                 let case = crate::client_rejections::$http_case().await;
                 crate::over_http(stringify!($http), $status, case).await;
@@ -128,9 +129,11 @@ refusals! {
         NoSlot 422 no_slot,
         NotDrained 409 not_drained,
         KeyReused 422 key_reused,
+        #[ignore = "fills a table to its limit: cargo xtask test --real"]
         RequestTableFull 429 request_table_full,
         TokenExists 422 token_exists,
         UnknownToken 404 unknown_token,
+        #[ignore = "fills a table to its limit: cargo xtask test --real"]
         TooManyTokens 422 too_many_tokens,
         ReasonTooLong 400 reason_too_long,
         MembershipChanging 422 membership_changing,

@@ -108,6 +108,7 @@ enum Startup {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow sweep: cargo xtask test --real"]
 async fn daemon_reports_or_repairs_corrupt_files() {
     let flips: usize = std::env::var("FLIPS").map_or(1, |text| text.parse().unwrap());
     let mut tally = Tally::new("damaged-host");

@@ -24,6 +24,7 @@ use crate::roll_tracker::assert_all_run;
 /// Each scope rolls its own release, and at most one node of the whole cluster is out of service at
 /// a time.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn two_scopes_roll_at_once_and_share_the_budget() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
@@ -129,6 +130,7 @@ async fn restore_through_age(old_cluster: &Cluster, new_cluster: &Cluster) {
 
 /// Tokens and scopes survive the loss of all hosts through a cluster-state backup.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn backup_restores_state_into_a_new_cluster() {
     assert_backup_restores(async |old_cluster, new_cluster| {
         let file = old_cluster.hosts[0].directory.join("whole");

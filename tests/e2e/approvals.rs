@@ -273,6 +273,7 @@ async fn check_invalid_approvals(cluster: &Cluster) -> Approver {
 /// A plan that lacks one approval stays pending for a minute and across a leader change, then runs
 /// once it is approved.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn plan_waits_for_last_approver() {
     let mut cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;

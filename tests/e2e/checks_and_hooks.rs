@@ -25,6 +25,7 @@ const HOOK: &str = r#"["/bin/sh", "-c", "echo $NODE WHAT >> DIRECTORY/heard"]"#;
 const MIN_BLOCKED_MS: u64 = 6_000;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn checks_gate_the_roll_and_hooks_run_per_node() {
     let mut cluster = stage::cluster().await;
     let directory = cluster.directory().display().to_string();

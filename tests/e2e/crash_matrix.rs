@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::{Journal, Record};
@@ -31,7 +32,19 @@ const PLAN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How many clusters share the whole matrix. The environment variable `JOBS` overrides it.
 const DEFAULT_JOBS: u64 = 2;
 
+/// The leader has not handed over yet while it stages the release.
 #[tokio::test(flavor = "multi_thread")]
+async fn roll_survives_a_leader_crash() {
+    let cell = Cell {
+        role: Role::Leader,
+        step: Step::Staging,
+        victim: Victim::Daemon,
+    };
+    run(&[cell], 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow sweep: cargo xtask test --real"]
 async fn twelve_cells() {
     run(&default_cells(), 1).await;
 }

@@ -23,6 +23,7 @@ const DEFAULT_DOWNTIME: Duration = Duration::from_secs(20);
 const DOWNTIME_VARIABLE: &str = "HOLD_SECS";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn database_survives_repeated_daemon_kills() {
     let mut cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
@@ -106,6 +107,7 @@ async fn database_survives_daemon_and_supervisor_kills() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn traffic_continues_while_all_daemons_are_down() {
     let mut cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;

@@ -24,6 +24,7 @@ use crate::roll_tracker::{NodeOrder, Roll, assert_all_run};
 const SHORT_OUTAGE_KILLS: usize = 2;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn long_outage_of_two_databases_rolls_back() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;

@@ -32,6 +32,7 @@ async fn wait_for_status(cluster: &Cluster, prefix: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn every_member_reports_the_fork_and_the_advice_leads_to_one_state() {
     let mut cluster = stage::cluster().await;
     wait_for_status(&cluster, "OK").await;

@@ -71,6 +71,7 @@ async fn failures_before_the_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn failures_to_start() {
     check(&[
         (NoWorkingDirectory, Pause, "launcher_activation_failed", 13),
@@ -287,6 +288,7 @@ async fn check(cases: &[Case]) {
 /// (the cluster's permission to stop its database) until all nodes are drained. The other hosts
 /// therefore time out without stopping a database.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn hard_fork_fails_if_a_host_is_unreachable() {
     let mut cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;
     let observer = stage::observe(&cluster).await;

@@ -71,6 +71,7 @@ async fn roll(cluster: &Cluster, recipe: Recipe, extra_flags: &[&str]) -> std::p
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn old_and_new_versions_never_overlap() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
@@ -120,6 +121,7 @@ pub async fn reboot(cluster: &mut Cluster, name: &str) {
 /// Freezes n1's old database so that it cannot stop, and meanwhile reboots n2, which has already
 /// swapped its binary.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn rebooted_host_waits_until_all_old_databases_stop() {
     let mut cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;

@@ -157,6 +157,7 @@ pub async fn restart(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn restart_applies_new_settings_and_reverts_bad_ones() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;

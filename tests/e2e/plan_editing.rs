@@ -79,6 +79,7 @@ async fn plan_edit_switches_hung_download_to_mirror() {
 
 /// The `scope` subcommands find the scope's plan, and affect no node outside the scope.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn scope_cutover_and_rollback_by_name() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;

@@ -50,21 +50,25 @@ enum Outage {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn long_outage_of_killed_daemons_rolls_back() {
     run_outage(StopMode::Killed, Outage::Longer).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn roll_survives_short_outage_of_killed_daemons() {
     run_outage(StopMode::Killed, Outage::Shorter).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn long_outage_of_frozen_daemons_rolls_back() {
     run_outage(StopMode::Frozen, Outage::Longer).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn roll_survives_short_outage_of_frozen_daemons() {
     run_outage(StopMode::Frozen, Outage::Shorter).await;
 }

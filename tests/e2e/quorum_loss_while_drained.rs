@@ -20,6 +20,7 @@ use crate::roll_tracker::{NAMES, Roll, assert_all_run};
 const DRAIN_GRACE: Millis = Millis(6_000);
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn drained_node_returns_to_rotation_without_quorum() {
     let mut timings = Timings::DEMO;
     timings.drain_grace = DRAIN_GRACE;

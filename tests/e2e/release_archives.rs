@@ -19,6 +19,7 @@ use crate::signed_repository::SignedRepository;
 
 /// An air-gapped cluster receives a signed repository with several releases as one archive.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn rolls_from_an_archived_repository() {
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
@@ -136,6 +137,7 @@ async fn rolls_an_archive_given_only_its_url() {
 /// The binary needs the files next to it, so the whole release directory is installed and rolled
 /// back as a unit.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn directory_release_installs_and_rolls_back_as_a_unit() {
     // Each host's `current` is a symlink to its release directory. The file `words` in it holds the
     // version.

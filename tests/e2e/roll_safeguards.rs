@@ -105,6 +105,7 @@ async fn external_program_approves_plans_for_its_scope() {
 /// An irreversible roll pauses until every database backup succeeds, then fails past its point of
 /// no return and is superseded by a fixed release.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn irreversible_roll_takes_backups_and_can_be_superseded() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;

@@ -58,6 +58,7 @@ pub fn versions(summary: &Value) -> Vec<&str> {
 /// Rolls a signed release by version, then revokes releases that are installed, being rolled and
 /// being staged.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn signed_release_rolls_by_version_and_can_be_revoked() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;

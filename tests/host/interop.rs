@@ -1,7 +1,7 @@
 //! Tests that python-tuf, the reference implementation of The Update Framework (TUF), and this
 //! implementation can read each other's release repositories.
 //!
-//! `cargo xtask setup` installs python-tuf. The environment variable `TESTED_PYTHON` holds the path
+//! `cargo xtask test --real` installs python-tuf. The environment variable `TESTED_PYTHON` holds the path
 //! of its interpreter.
 
 use std::fs;

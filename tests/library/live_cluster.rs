@@ -319,6 +319,7 @@ async fn child() -> Result<(), Box<dyn Error>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn library_updates_rolls_back_and_maintains_a_cluster() {
     let cluster = stage::cluster().await;
     // The observer records the database processes independently of the daemons.

@@ -373,6 +373,7 @@ fn create_and_execute(world: &mut World, spec: Spec) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "a long search: cargo xtask test --real"]
 fn suggested_commands_recover_from_every_final_state() {
     let (from, count) = (env_number("FROM", 1), env_number("SEEDS", 60));
     let mut failed = Vec::new();

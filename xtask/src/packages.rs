@@ -223,7 +223,7 @@ fn as_root(through_sudo: bool) -> Command {
     } else {
         command.arg("DEBIAN_FRONTEND=noninteractive");
     }
-    // Keep apt's output off stdout, which `eval "$(cargo xtask setup)"` evaluates.
+    // Keep apt's output off stdout, which is reserved for results.
     command.stdout(std::io::stderr());
     command
 }

@@ -70,8 +70,6 @@ fn parse_flags(arguments: &[String]) -> Result<Vec<(&'static str, String)>, Fail
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::process::Command;
-
     use crate::shell::capture_stdout;
 
     #[test]

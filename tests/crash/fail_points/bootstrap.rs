@@ -20,6 +20,7 @@ use super::labels::{Scenario, selected_labels};
 use crate::tally::Tally;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow sweep: cargo xtask test --real"]
 async fn init_and_join_recover_from_each_fail_point() {
     let mut tally = Tally::new("fail-points-form");
     let is_bootstrap = |scenario| {

@@ -18,6 +18,7 @@ use crate::tally::Tally;
 const TRIES: usize = 5;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow sweep: cargo xtask test --real"]
 async fn log_truncation_recovers_from_each_fail_point() {
     let mut tally = Tally::new("fail-points-truncate");
     let labels = selected_labels(|scenario| scenario == Scenario::Truncated);

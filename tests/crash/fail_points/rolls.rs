@@ -30,6 +30,7 @@ const CASES_PER_CLUSTER: usize = 25;
 const TRIES_MAX: usize = 3;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow sweep: cargo xtask test --real"]
 async fn roll_recovers_from_each_fail_point() {
     let mut tally = Tally::new("fail-points-roll");
     let cases = selected_labels(|scenario| {

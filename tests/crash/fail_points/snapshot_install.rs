@@ -22,6 +22,7 @@ const TRIES: usize = 3;
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow sweep: cargo xtask test --real"]
 async fn snapshot_install_recovers_from_each_fail_point() {
     let mut tally = Tally::new("fail-points-image");
     let labels = selected_labels(|scenario| scenario == Scenario::Behind);

@@ -210,6 +210,7 @@ async fn cut_over(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn cutover_aborts_or_delegates_sessions_without_version_overlap() {
     let mut test_cluster = setup().await;
     let observer = stage::observe(&test_cluster.cluster).await;

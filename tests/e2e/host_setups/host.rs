@@ -118,7 +118,7 @@ impl Host {
 
     /// Installs PM2 where every user can run it.
     pub fn install_pm2(&self) {
-        let program = std::env::var("TESTED_PM2").expect("`cargo xtask setup` installs PM2");
+        let program = std::env::var("TESTED_PM2").expect("`cargo xtask test --real` installs PM2");
         let modules = Path::new(&program).ancestors().nth(2).unwrap().display();
         self.run(&format!(
             "cp -r {modules} /usr/local/lib/ && chmod -R a+rX /usr/local/lib/node_modules

@@ -27,6 +27,7 @@ async fn run_json_cases(cluster: &aegis_updates_testbed::cluster::Cluster, cases
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn every_outcome_is_one_json_document() {
     let cases = [
         (

@@ -40,6 +40,7 @@ async fn request_selects_the_intended_build() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn preview_reads_published_forms_and_names_the_rest() {
     let cases = [
         (

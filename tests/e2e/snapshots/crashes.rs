@@ -173,6 +173,7 @@ async fn write_until_stopped(api: Api, host: usize, stop: CancellationToken) -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn fence_is_lifted_after_crash_at_any_step() {
     let timings = Timings {
         heartbeat: HEARTBEAT,

@@ -76,6 +76,7 @@ async fn write_until_fence_lifts(api: &Api, host: usize) -> Vec<TraceEvent> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
 async fn divergence_is_reported_and_write_fence_times_out() {
     let mut cluster = stage::cluster().await;
     let writers = clients(&cluster, "writer").await;

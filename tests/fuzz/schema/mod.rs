@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 use self::monitor::Monitor;
 use crate::env_number;
 
-/// The environment variable with the path of the Python interpreter that `cargo xtask setup`
+/// The environment variable with the path of the Python interpreter that `cargo xtask test --real`
 /// installs. schemathesis is in the same directory.
 const PYTHON_VARIABLE: &str = "TESTED_PYTHON";
 /// The time limit for a run. A run of the default length takes about a tenth of it.
