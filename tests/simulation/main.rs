@@ -13,7 +13,7 @@
 //! - `data_recovery` runs seeds in which the databases hold data.
 //! - `quorum_recovery` runs seeds in which the database has a quorum of its own.
 //! - `data_procedure` runs single steps of the data checks on one model host.
-//! - `explorer` searches a smaller model exhaustively.
+//! - `explorer` searches the states of a smaller model.
 //! - `fabricated` tests the invariant checks themselves.
 //! - `operator_recovery` follows the product's suggestions after each run.
 //! - `stored_text` checks that the state machine stays compatible with older releases.

@@ -1,10 +1,12 @@
-//! An exhaustive state-space explorer for a small cluster: three members, one plan over two nodes,
+//! A state-space explorer for a small cluster: three members, one plan over two nodes,
 //! and at most one node unavailable.
 //!
 //! It runs the real state machines through every order of message delivery, decisions, appends and
 //! host effects, with a bounded number of faults at any point. It checks the invariants in every
 //! state. A state with no possible move must be settled: the plan has ended or is paused, and every
 //! healthy database is in rotation.
+//!
+//! Each search is exhaustive, and fails if it cannot finish, except that of `FaultKind::Lateness`.
 //!
 //! `model` defines the state and `moves` the transitions. `cluster` drives the log and the leader,
 //! and `host` drives the agents.
@@ -25,17 +27,24 @@ use self::model::{Model, Setup};
 /// overrides the limit.
 const DEFAULT_STATE_LIMIT: u64 = 1_000_000;
 
+/// A lag can last for any time, so `Lateness` has infinitely many states. Its search covers only this
+/// many, nearest to the start first. The model also lacks the leader's periodic ticks, without which
+/// a lag of 10 s looks like a loss of quorum that never ends. The random seeds cover long lags.
+const LATENESS_STATES: usize = 8_000;
+
 /// Statistics of one exploration.
 #[derive(Debug)]
 struct ExplorationStats {
     states: usize,
     moves: usize,
     depth: usize,
+    /// The search stopped at `LATENESS_STATES`.
+    is_partial: bool,
     /// Number of settled states for each plan status.
     settled_by_status: BTreeMap<String, usize>,
 }
 
-/// Visits every state reachable with at most `max_faults` faults of these kinds. The search is
+/// Visits the states reachable with at most `max_faults` faults of these kinds. The search is
 /// breadth-first, so a violation is reported with a shortest path.
 fn explore(setup: Setup, kinds: &[FaultKind], max_faults: u8) -> Result<ExplorationStats, String> {
     let states_max =
@@ -50,6 +59,7 @@ fn explore(setup: Setup, kinds: &[FaultKind], max_faults: u8) -> Result<Explorat
         states: 1,
         moves: 0,
         depth: 0,
+        is_partial: false,
         settled_by_status: BTreeMap::new(),
     };
     while let Some((model, fingerprint, depth)) = queue.pop_front() {
@@ -63,6 +73,10 @@ fn explore(setup: Setup, kinds: &[FaultKind], max_faults: u8) -> Result<Explorat
             if model.delayed.is_none() {
                 continue;
             }
+        }
+        if kinds.contains(&FaultKind::Lateness) && parents.len() >= LATENESS_STATES {
+            stats.is_partial = true;
+            continue;
         }
         if parents.len() >= states_max {
             return Err(format!(

@@ -1,4 +1,4 @@
-//! The state of the small cluster that the explorer test searches exhaustively: three hosts, all
+//! The state of the small cluster that the explorer test searches: three hosts, all
 //! Raft voters, that run the real state machines. This file also builds the initial state.
 //!
 //! Messages and decisions in flight are stored as data, and time advances only through a move (one
