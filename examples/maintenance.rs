@@ -3,7 +3,7 @@
 //! host:
 //!
 //! ```sh
-//! cargo run --no-default-features --example maintenance
+//! cargo run --example maintenance
 //! ```
 
 use std::error::Error;

@@ -2,7 +2,7 @@
 //! resulting versions. Run it on a cluster host:
 //!
 //! ```sh
-//! cargo run --no-default-features --example orchestrator -- VERSION URL SHA256 NODE...
+//! cargo run --example orchestrator -- VERSION URL SHA256 NODE...
 //! ```
 
 use std::error::Error;
