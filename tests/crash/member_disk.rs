@@ -309,6 +309,15 @@ impl Disk {
                 output.unwrap().status.success()
             })
             .await;
+            // Removing the mount point also detaches its copies in other mount namespaces.
+            fs::remove_dir_all(&self.data_dir).unwrap();
+            fs::create_dir(&self.data_dir).unwrap();
+            wait_until(WAIT_TIMEOUT, "the loop device is free", async || {
+                let mut losetup = Command::new("losetup");
+                let losetup = losetup.arg("--associated").arg(self.image());
+                losetup.output().unwrap().stdout.is_empty()
+            })
+            .await;
         }
         fs::remove_file(self.tmpfs.join("ballast")).unwrap();
         if self.kind == DiskFault::DeviceFull {

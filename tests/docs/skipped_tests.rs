@@ -4,7 +4,7 @@ use crate::{files, read};
 
 #[test]
 fn no_test_skips_itself() {
-    let sources = ["crates", "raft", "src", "tests"]
+    let sources = ["crates", "raft", "src", "tests", "xtask"]
         .into_iter()
         .flat_map(files);
     let skipping: Vec<_> = sources

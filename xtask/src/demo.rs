@@ -13,17 +13,16 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     packages::install_missing(&[("ip", "iproute2"), ("nft", "nftables")])?;
     let build_env = setup::build_env()?;
     // Reuse the `dev` build if there is one. Building the tests produces everything needed here.
-    let (profile, directory) = if build_env
+    let (mut cargo, profile, directory) = if build_env
         .target_directory()
         .join("debug/aegis-updates")
         .exists()
     {
-        ("dev", "debug")
+        (build_env.test_cargo(), "dev", "debug")
     } else {
-        ("demo", "demo")
+        (build_env.cargo(), "demo", "demo")
     };
-    run(build_env
-        .cargo()
+    run(cargo
         .args(["build", "--workspace", "--profile", profile])
         .args(["--bin", "aegis-updates", "--bin", "aegis-updates-demo"])
         .args(["--example", "reference-node"]))?;

@@ -283,11 +283,8 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs dpkg: cargo xtask test --real"]
     fn package_installs_upgrades_and_purges() {
-        if !crate::shell::succeeds(Command::new("dpkg-deb").arg("--version")) {
-            println!("skipped: needs dpkg-deb");
-            return;
-        }
         let directory = std::env::temp_dir().join(format!("dist-{}", std::process::id()));
         let host = directory.join("host");
         fs::create_dir_all(host.join("var/lib/dpkg")).unwrap();

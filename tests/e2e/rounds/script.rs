@@ -119,7 +119,7 @@ pub struct Script {
     pub target: FaultTarget,
     /// Whether to roll back the plan after it completes.
     pub roll_back: bool,
-    /// Whether clients connect through HAProxy, if it is installed. Never set in the rounds that CI
+    /// Whether clients connect through HAProxy. Never set in the rounds that CI
     /// runs.
     pub haproxy: bool,
     /// Whether the plan needs two approvals, and runs while other requests take snapshots of the

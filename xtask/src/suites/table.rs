@@ -10,7 +10,6 @@ pub struct Row {
     name: String,
     runs: Option<u64>,
     violations: Option<u64>,
-    skipped: Option<String>,
     /// Fault counts and coverage, as the suite printed them.
     coverage: String,
     /// The minimum coverage for a run of this length, if the suite prints one.
@@ -29,9 +28,6 @@ impl Row {
 
     /// Updates the row from one line of the suite's output. Unrecognized lines are ignored.
     pub fn parse_line(&mut self, text: &str) {
-        if let Some((_, reason)) = text.split_once("skipped: ") {
-            self.skipped = Some(reason.to_owned());
-        }
         if let Some((_, minimum)) = text.split_once("at least: ") {
             self.minimum = Some(minimum.to_owned());
         }
@@ -62,11 +58,10 @@ pub fn render(rows: &[Row]) -> String {
     );
     for row in rows {
         let number = |value: Option<u64>| value.map_or_else(|| "?".to_owned(), |it| it.to_string());
-        let coverage = match (&row.skipped, row.failed) {
-            (_, true) => format!("FAILED {}", row.coverage),
-            (Some(reason), _) if row.runs.is_none() => format!("skipped: {reason}"),
-            (Some(reason), _) => format!("{}; skipped: {reason}", row.coverage),
-            _ => row.coverage.clone(),
+        let coverage = if row.failed {
+            format!("FAILED {}", row.coverage)
+        } else {
+            row.coverage.clone()
         };
         text += &format!(
             "{:<16} {:>8} {:>10} {:>8}  {coverage}\n",
@@ -98,12 +93,5 @@ mod tests {
         let text = render(&[row]);
         assert!(text.contains("kill=4 cut=5 covered: 3/4 edges"));
         assert!(text.ends_with(" at least: kill=3\n"));
-        let mut skipped = Row::new("power");
-        skipped.parse_line("skipped: needs root");
-        assert!(render(&[skipped]).contains("skipped: needs root"));
-        let mut partly = Row::new("paper");
-        partly.parse_line("  its third part skipped: needs haproxy");
-        partly.parse_line("net paper: runs=2 violations=0 faults: kill=1");
-        assert!(render(&[partly]).contains("kill=1; skipped: needs haproxy"));
     }
 }

@@ -64,7 +64,7 @@ pub const PARTS: &[Part] = &[
     part("profiles", Databases, &["xtask suites profiles"]),
     part(
         "rounds",
-        Databases,
+        Alone,
         &["xtask suites --rounds 10 data-rounds good-rolls quorum-rounds"],
     ),
     part("crash-matrix", Faults, &["xtask crash-matrix"]),

@@ -96,6 +96,10 @@ fn run_part(part: &Part, package: Option<&Path>) -> Outcome {
         report.push(format!("{name}: cargo {arguments}"));
         let mut command = cargo();
         command.args(arguments.split(' '));
+        if part.lane != Lane::Alone {
+            // Each concurrent lane runs one cluster at a time.
+            command.env("JOBS", "1").env("RUST_TEST_THREADS", "1");
+        }
         command.envs(package.map(|path| ("PACKAGE", path)));
         #[expect(clippy::disallowed_methods, reason = "the duration is only printed")]
         let started = Instant::now();
