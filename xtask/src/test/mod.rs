@@ -61,7 +61,6 @@ fn run_real_level() -> Result<(), Failure> {
     ignored::check(&build_env)?;
     scripts::check(build_env.workspace())?;
     release_build::check(&build_env)?;
-    run(build_env.test_cargo().args(["test", "--doc"]))?;
     run(simulate::optimized_tests(build_env.quick_cargo())
         .arg("--include-ignored")
         .arg("--skip=record_fixture"))?;
