@@ -33,6 +33,7 @@ pub const TEST_TOOLS: &[Tool] = &[
     ),
     ("haproxy", "haproxy"),
     ("nft", "nftables"),
+    ("mkfs.xfs", "xfsprogs"),
     ("ip", "iproute2"),
     ("make", "make"),
     ("perl", "perl"),

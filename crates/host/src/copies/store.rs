@@ -274,16 +274,6 @@ impl Store {
         self.remove_scratch()
     }
 
-    /// Whether the file system supports reflinks, which make a copy take almost no space or time.
-    pub fn supports_reflinks(&self) -> bool {
-        let create = || tempfile::tempfile_in(self.root().ok()?).ok();
-        let (Some(mut from), Some(to)) = (create(), create()) else {
-            return false;
-        };
-        io::Write::write_all(&mut from, &[1; 4096]).is_ok()
-            && rustix::fs::ioctl_ficlone(&to, &from).is_ok()
-    }
-
     fn not_found(&self, name: &str) -> Error {
         let path = self.data_dir.join(DIRECTORY).join(name);
         io_context("find", &path)(io::ErrorKind::NotFound.into())

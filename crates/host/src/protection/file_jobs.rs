@@ -158,6 +158,9 @@ pub(crate) fn model_of<'a>(model_files: &'a BTreeMap<String, Vec<String>>, path:
 }
 
 /// Fails unless this many copies of the live data fit.
+///
+/// A reflink counts at its full size. It shares blocks only until the database rewrites the file,
+/// which Aegis does at every start.
 pub fn check_room(data: &DataDir, store: &Store, copies: u64) -> Result<(), Unknown> {
     check_room_with(data, store, copies, 0)
 }
@@ -170,9 +173,6 @@ pub(crate) fn check_room_with(
     extra_bytes: u64,
 ) -> Result<(), Unknown> {
     store.remove_scratch().map_err(io_failure)?;
-    if store.supports_reflinks() {
-        return Ok(());
-    }
     let bytes = data.disk_usage().map_err(io_failure)?;
     let needed_bytes = bytes
         .saturating_mul(copies)
@@ -185,4 +185,34 @@ pub(crate) fn check_room_with(
         needed_bytes,
         free_bytes: free.bytes,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    #[ignore = "needs root and mkfs.xfs: cargo xtask test --real"]
+    fn reflink_copy_needs_its_full_size() {
+        let directory = tempfile::tempdir().unwrap();
+        let shell = |script: &str| {
+            let mut command = Command::new("sh");
+            command.args(["-ec", script]).current_dir(&directory);
+            assert!(command.status().unwrap().success(), "{script}");
+        };
+        shell(
+            "truncate -s 320M disk; mkfs.xfs -q -m reflink=1 disk; mkdir data
+             mount -o loop disk data; fallocate -l 100M data/keys",
+        );
+        let data = DataDir::open(&directory.path().join("data"), None).unwrap();
+        let store = Store::create(&data).unwrap();
+        let results = [0, 1].map(|copies| check_room(&data, &store, copies));
+        shell("umount --lazy data");
+        assert!(
+            matches!(results, [Ok(()), Err(Unknown::NoRoom { .. })]),
+            "{results:?}"
+        );
+    }
 }
