@@ -7,6 +7,7 @@ mod alerts;
 mod commands;
 mod completions;
 mod configuration;
+mod layers;
 mod links;
 mod machine_paths;
 mod reference;

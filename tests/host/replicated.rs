@@ -16,7 +16,7 @@ use aegis_updates_host::copies::{DataDir, Store};
 use aegis_updates_host::executor::{Executor, HostPaths};
 use aegis_updates_host::process::lock::ExecutorLock;
 use aegis_updates_host::protection::Protector;
-use aegis_updates_host::protection::helper::Helper;
+use aegis_updates_host::protection::launcher::Helper;
 use aegis_updates_host::supervisor::BuiltinManager;
 use aegis_updates_host::supervisor::Settings;
 use aegis_updates_host::trust::Keyring;

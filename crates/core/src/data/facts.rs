@@ -10,7 +10,7 @@ use super::reading::{Loss, Reading};
 use super::reasons::Hold;
 use super::unknown::Unknown;
 use crate::base::digest::Digest;
-use crate::host_machine::DataTask;
+use crate::data::task::DataTask;
 
 /// Everything that is known before a binary starts.
 #[derive(Debug, Clone)]

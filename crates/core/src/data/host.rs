@@ -13,7 +13,7 @@ use super::reasons::Finding;
 use super::records::Records;
 use super::unknown::Unknown;
 use crate::base::digest::Digest;
-use crate::host_machine::DataTask;
+use crate::data::task::DataTask;
 
 /// Identifies one unbroken period in which the host refused every client of its database. If two
 /// moments have the same fence, no client wrote in between.

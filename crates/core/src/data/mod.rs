@@ -30,6 +30,7 @@ pub mod reading;
 pub mod reasons;
 pub mod records;
 pub mod status;
+pub mod task;
 pub mod unknown;
 mod verification;
 

@@ -13,7 +13,6 @@ use super::status::LostData;
 use super::unknown::Unknown;
 use crate::base::duration::format_duration;
 use crate::base::text::format_names;
-use crate::host_machine::{Failure, FailureKind};
 
 /// Measured times are rounded up to this, so that similar nodes report the same finding.
 const TIMING_STEP_MS: u64 = 5_000;
@@ -156,26 +155,6 @@ pub enum Finding {
 impl From<Unknown> for Hold {
     fn from(why: Unknown) -> Self {
         Self::Failed(why)
-    }
-}
-
-impl From<Hold> for Failure {
-    fn from(hold: Hold) -> Self {
-        let kind = match &hold {
-            Hold::NotRehearsed(why) | Hold::Failed(why) | Hold::NotConverted { why, .. }
-                if why.is_disk_full() =>
-            {
-                FailureKind::DiskFull
-            }
-            Hold::NotRehearsed(why) | Hold::Failed(why) | Hold::WouldMissWrites { why, .. }
-                if why.may_pass() =>
-            {
-                FailureKind::Transient
-            }
-            Hold::NotVerified(_) | Hold::NotConverted { .. } => FailureKind::Transient,
-            _ => FailureKind::Permanent,
-        };
-        Self::new(kind, hold.to_string())
     }
 }
 

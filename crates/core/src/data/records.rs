@@ -13,7 +13,7 @@ use super::reading::{Loss, Reading, models_of};
 use super::reasons::{Finding, Hold};
 use super::status::DataStatus;
 use crate::base::digest::Digest;
-use crate::host_machine::DataTask;
+use crate::data::task::DataTask;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

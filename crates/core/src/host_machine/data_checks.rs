@@ -23,16 +23,14 @@ use super::context::{Flow, StepContext};
 use super::input::{EffectOutput, Failure, FailureKind};
 use super::ledger::Work;
 use super::{reports, work};
-use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::failure::Class;
-use crate::base::ids::Generation;
-use crate::data::reasons::Finding;
+use crate::data::reasons::{Finding, Hold};
 use crate::data::status::LostData;
+use crate::data::task::DataTask;
 use crate::fleet::intent::Goal;
 use crate::fleet::observation::{Notice, Report};
 use crate::plans::data_policy::{DataPolicy, RehearsalReview};
-use crate::plans::deadlines::Deadlines;
 use crate::plans::progress::Step;
 
 const RETRY_PAUSE: Millis = Millis(500);
@@ -51,31 +49,6 @@ pub enum DataEffect {
     /// Delivers the stored writes, and lets clients and peers reach the database again. It also
     /// confirms that the ledger has the losses that `Compare` reported.
     Replay,
-}
-
-/// The parameters of a rehearsal or of the protection of one restart.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DataTask {
-    pub generation: Generation,
-    pub target: Digest,
-    /// The version that the target must report. Set only for the rehearsal of an update.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub version: Option<String>,
-    pub is_rollback: bool,
-    /// The plan cannot be rolled back, so it makes no copy.
-    #[serde(rename = "needs_no_copy")]
-    pub is_irreversible: bool,
-    /// The binary to which a rollback of this update returns.
-    #[serde(default)]
-    pub rollback_target: Option<Digest>,
-    pub policy: DataPolicy,
-    /// The cluster cannot record a possible loss and pause the plan, so such a loss fails the node.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub cannot_record_loss: bool,
-    /// How long a rehearsed binary may take to become healthy.
-    pub start_timeout: Millis,
-    /// How long a rehearsed binary may take to exit.
-    pub stop_timeout: Millis,
 }
 
 /// Adds a field that daemons of cluster version 2 require. The ledger stores the running effect, so
@@ -132,22 +105,23 @@ impl DataOutcome {
     }
 }
 
-impl DataTask {
-    /// Returns the task of a rollback that a host makes without a plan.
-    pub fn recovery(target: Digest) -> Self {
-        let deadlines = Deadlines::default();
-        Self {
-            generation: Generation::default(),
-            target,
-            version: None,
-            is_rollback: true,
-            is_irreversible: false,
-            rollback_target: None,
-            policy: DataPolicy::recovery(),
-            cannot_record_loss: false,
-            start_timeout: deadlines.verify,
-            stop_timeout: deadlines.stop,
-        }
+impl From<Hold> for Failure {
+    fn from(hold: Hold) -> Self {
+        let kind = match &hold {
+            Hold::NotRehearsed(why) | Hold::Failed(why) | Hold::NotConverted { why, .. }
+                if why.is_disk_full() =>
+            {
+                FailureKind::DiskFull
+            }
+            Hold::NotRehearsed(why) | Hold::Failed(why) | Hold::WouldMissWrites { why, .. }
+                if why.may_pass() =>
+            {
+                FailureKind::Transient
+            }
+            Hold::NotVerified(_) | Hold::NotConverted { .. } => FailureKind::Transient,
+            _ => FailureKind::Permanent,
+        };
+        Self::new(kind, hold.to_string())
     }
 }
 
@@ -375,6 +349,7 @@ fn data_task(context: &StepContext, work: &Work) -> Option<DataTask> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::digest::Digest;
 
     #[test]
     fn stored_effect_has_the_fields_that_older_daemons_require() {

@@ -90,8 +90,9 @@ mod restore;
 
 mod data_checks;
 
+pub use crate::data::task::DataTask;
 pub use action::{Action, BinarySource, DataCopy, Effect, LaunchConfig, Restore};
-pub use data_checks::{DataEffect, DataOutcome, DataTask, Protection};
+pub use data_checks::{DataEffect, DataOutcome, Protection};
 pub use input::{
     Acknowledgement, AppliedState, EffectDone, EffectOutput, Failure, FailureKind, HealthProbe,
     Input, ManagerStatus, Now, Process,

@@ -9,12 +9,13 @@
 
 use super::action::{BinarySource, Effect};
 use super::context::{Flow, StepContext};
-use super::data_checks::{self, DataTask};
+use super::data_checks;
 use super::input::{EffectOutput, Failure, FailureKind, HealthProbe};
 use super::ledger::{EffectOwner, IsolatedRecovery};
 use super::part::{Part, RestorePart, UndoPart};
 use super::{data_loss, fallback, isolation, probes, reports, revert, swap};
 use crate::base::digest::Digest;
+use crate::data::task::DataTask;
 use crate::fleet::observation::{Notice, Report};
 
 /// Starts a restore, unless there is no target, it is already installed, or it would discard

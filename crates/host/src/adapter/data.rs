@@ -3,6 +3,7 @@
 //! A model is one kind of data, such as SQL tables, keys or documents.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
 use aegis_updates_core::data::reading::{Items, Reading};
 use aegis_updates_core::data::unknown::Unknown;
@@ -14,6 +15,10 @@ use super::aegis::vault::VAULT_MODEL;
 use super::aegis::{Aegis, Credentials, TRIAL_USER, count};
 use crate::copies::DataDir;
 use crate::storage::files;
+
+/// The source address from which the daemon reaches its database while clients are refused. The
+/// daemon lacks the capability to mark its sockets.
+pub const FENCE_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 174, 97, 1);
 
 /// The only model that Aegis replicates.
 pub const REPLICATED_MODEL: &str = "sql";

@@ -12,17 +12,19 @@ use aegis_updates_core::data::status::LostData;
 use aegis_updates_core::data::unknown::Unknown;
 use serde::{Deserialize, Serialize};
 
-use super::helper::Helper;
-use super::session::{Session, unix_ms};
+use super::Protector;
+use super::launcher::Helper;
+use super::session::Session;
 use super::state::State;
-use super::{Protector, io_failure};
 use crate::adapter::aegis::Aegis;
 use crate::adapter::aegis::shield::Shield;
 use crate::adapter::aegis::vault::{self, Secrets, TRANSIT_KEYS, VAULT_MODEL};
 use crate::process::{ProcessIdentity, proc};
+use crate::storage::files::io_failure;
 use crate::storage::files::{self, run_blocking};
 use crate::storage::json_file;
 use crate::system::boot_clock;
+use crate::system::wall_clock::unix_ms;
 
 const FILE: &str = "carried.json";
 

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use aegis_updates_core::data::copy::{CopyId, CopyInfo};
 use aegis_updates_core::data::unknown::Unknown;
 
-use super::file_jobs::{FileJob, Location};
-use super::helper::{Helper, Job};
+use super::launcher::Helper;
 use super::state::State;
 use crate::adapter::Adapter;
+use crate::helper::Job;
+use crate::helper::file_jobs::{FileJob, Location};
 
 pub struct Catalog {
     pub adapter: Arc<Adapter>,
@@ -36,7 +37,7 @@ impl Catalog {
     /// Returns the copies, oldest first.
     pub async fn list(&self) -> Result<Vec<CopyInfo>, Error> {
         match self.location(&State::load(&self.helper).await?) {
-            Some(location) => Ok(location.list(&self.helper).await?),
+            Some(location) => Ok(self.helper.list_copies(location).await?),
             None => Ok(Vec::new()),
         }
     }

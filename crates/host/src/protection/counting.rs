@@ -9,10 +9,10 @@ use aegis_updates_core::data::reasons::Finding;
 use aegis_updates_core::data::unknown::Unknown;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::file_jobs::FileJob;
 use super::session::Session;
-use super::trial;
 use crate::adapter::aegis::survey::Survey;
+use crate::helper::file_jobs::FileJob;
+use crate::helper::trial;
 
 /// The time between the two counts of a database that clients can reach.
 const SAMPLING_INTERVAL: Duration = Duration::from_secs(1);

@@ -7,25 +7,18 @@
 //! `catalog` serve an operator's requests. `counting` counts the live database, and `carry` keeps what
 //! a restart forgets.
 //!
-//! Work that needs more privileges than the daemon's sandbox grants runs in a helper process
-//! (`helper`): jobs on files (`file_jobs`), trial runs in private namespaces (`trial`, `sandbox`),
-//! exports for the previous binary (`conversion`), and the listener that refuses clients and stores
-//! replicated writes (`listener`).
+//! Work that needs more privileges than the daemon's sandbox grants runs in `crate::helper`, which
+//! `launcher` starts.
 
 mod carry;
 pub mod catalog;
-mod conversion;
 mod counting;
-mod file_jobs;
-pub mod helper;
-mod listener;
+pub mod launcher;
 mod own_log;
 pub mod preview;
 mod replay;
-mod sandbox;
 mod session;
 mod state;
-mod trial;
 mod whole_directory;
 
 use std::path::PathBuf;
@@ -45,16 +38,16 @@ use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 
 pub use self::carry::remaining_export;
-use self::helper::Helper;
-pub use self::listener::{FENCE_SOURCE, fence_marker};
+use self::launcher::Helper;
 use self::session::Session;
 use crate::adapter::Adapter;
 use crate::agent::cluster_link::ClusterLink;
 use crate::binary::DigestCache;
+pub use crate::helper::listener::fence_marker;
 use crate::installation::install::Install;
 use crate::process::ProcessManager;
 use crate::process::launch::Launch;
-use crate::storage::files;
+use crate::system::wall_clock::unix_ms;
 
 /// Reads how the built-in supervisor would start the database now. Returns `None` under any other
 /// process manager. Blocking.
@@ -224,7 +217,7 @@ impl Protector {
         if let Err(why) = self.maintain_listener().await {
             tracing::warn!(%why, "cannot maintain the write listener");
         }
-        let now_ms = session::unix_ms();
+        let now_ms = unix_ms();
         let next_expiry = *self.memory.next_expiry.borrow();
         if next_expiry.is_some_and(|at_ms| at_ms.is_none_or(|at_ms| now_ms < at_ms)) {
             return;
@@ -242,16 +235,3 @@ impl Protector {
 }
 
 const EXPIRY_RETRY_MS: u64 = 600_000;
-
-/// Formats a file error with its cause.
-fn describe(error: files::Error) -> String {
-    format!("{error}: {}", error.source)
-}
-
-/// Converts a file error, so that a full disk can be told from other causes.
-pub(crate) fn io_failure(error: files::Error) -> Unknown {
-    match (error.is_disk_full(), describe(error)) {
-        (true, detail) => Unknown::DiskFull { detail },
-        (false, detail) => Unknown::Failed { detail },
-    }
-}

@@ -11,8 +11,9 @@ use aegis_updates_core::plans::data_policy::REPLICATED_WRITES;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::helper::{Helper, Job};
+use super::launcher::Helper;
 use crate::adapter::Adapter;
+use crate::helper::Job;
 
 /// How long the warnings are cached. Even a read-only user can request a preview, so the work that
 /// it causes must be limited.

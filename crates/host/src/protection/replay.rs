@@ -15,10 +15,10 @@ use tokio::net::lookup_host;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Protector;
-use super::helper::Job;
-use super::listener::{Control, Settings};
 use super::session::Session;
 use super::state::{RowGaps, State, WriteHold};
+use crate::helper::Job;
+use crate::helper::listener::{Control, Settings};
 use crate::process::launch::argument;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::carry::{Export, ExportMode, Exported, MemoryState};
@@ -18,16 +17,17 @@ use serde::de::DeserializeOwned;
 use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 
-use super::file_jobs::{FileJob, Location};
-use super::helper::Job;
-use super::sandbox::Confinement;
+use super::Protector;
 use super::state::State;
-use super::trial::{self, Step, TrialJob};
-use super::{Protector, io_failure};
 use crate::binary::install::start_lock;
+use crate::helper::Job;
+use crate::helper::file_jobs::{FileJob, Location};
+use crate::helper::sandbox::Confinement;
+use crate::helper::trial::{self, Step, TrialJob};
 use crate::process::launch::Launch;
 use crate::process::{ProcessIdentity, RunningProcess};
-use crate::storage::files::run_blocking;
+use crate::storage::files::{io_failure, run_blocking};
+use crate::system::wall_clock::unix_ms;
 
 /// Exclusive access to the state of the data checks.
 pub struct Session<'a> {
@@ -41,15 +41,6 @@ pub struct Session<'a> {
     /// When this step shut clients out.
     pub(super) shut_out_at: Option<Instant>,
     _lock: MutexGuard<'a, ()>,
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "copies expire by the host's clock, as their files are dated by it"
-)]
-pub fn unix_ms() -> u64 {
-    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
-    elapsed.map_or(0, |it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX))
 }
 
 impl<'a> Session<'a> {
@@ -369,7 +360,7 @@ impl DataHost for Session<'_> {
         let Some(location) = self.location() else {
             return Ok(Vec::new());
         };
-        let mut copies = location.list(&self.protector.helper).await?;
+        let mut copies = self.protector.helper.list_copies(location).await?;
         if self.protector.adapter.has_own_log() {
             // No rollback may plan to restore these. An operator can still list and delete them.
             copies.retain(|copy| copy.kind != CopyKind::WholeDirectory);

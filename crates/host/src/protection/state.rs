@@ -11,11 +11,10 @@ use aegis_updates_core::host_machine::DataTask;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::helper::Helper;
-use super::io_failure;
-use super::sandbox::Confinement;
+use super::launcher::Helper;
+use crate::helper::sandbox::Confinement;
 use crate::process::launch::Launch;
-use crate::storage::files::run_blocking;
+use crate::storage::files::{io_failure, run_blocking};
 use crate::storage::json_file;
 
 const FILE: &str = "state.json";
@@ -49,7 +48,7 @@ pub struct WholeRestore {
 /// The state of the listener that refuses clients and stores the peers' replicated writes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct WriteHold {
-    pub listener: super::listener::Settings,
+    pub listener: crate::helper::listener::Settings,
     /// By how many rows each table differed from each peer's before the restart.
     pub row_gaps: RowGaps,
 }

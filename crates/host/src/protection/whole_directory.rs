@@ -15,9 +15,9 @@ use aegis_updates_core::host_machine::{DataCopy, DataTask, Failure};
 use tokio::time::timeout;
 
 use super::Protector;
-use super::file_jobs::FileJob;
 use super::session::Session;
 use super::state::WholeRestore;
+use crate::helper::file_jobs::FileJob;
 
 /// One copy is made per plan, however often the start is retried.
 pub(crate) fn copy_id(copy: &DataCopy) -> Result<CopyId, Hold> {

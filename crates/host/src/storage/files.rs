@@ -7,6 +7,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_fail_point::fail_point;
 
 /// An I/O error with its operation and path. The message does not include `source`.
@@ -189,6 +190,19 @@ pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + '
 #[cfg(feature = "replay")]
 pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     work()
+}
+
+/// Formats a file error with its cause.
+pub(crate) fn describe(error: Error) -> String {
+    format!("{error}: {}", error.source)
+}
+
+/// Converts a file error, so that a full disk can be told from other causes.
+pub(crate) fn io_failure(error: Error) -> Unknown {
+    match (error.is_disk_full(), describe(error)) {
+        (true, detail) => Unknown::DiskFull { detail },
+        (false, detail) => Unknown::Failed { detail },
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
-//! Operating system facilities: thread priorities, the boot clock, sessions and users.
+//! Operating system facilities: thread priorities, clocks, sessions and users.
 
 pub mod background;
 pub mod boot_clock;
 pub mod session;
+pub(crate) mod wall_clock;

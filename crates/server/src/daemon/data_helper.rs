@@ -10,9 +10,10 @@ use std::sync::Arc;
 
 use aegis_updates_host::adapter::Adapter;
 use aegis_updates_host::agent::cluster_link::ClusterLink;
+use aegis_updates_host::helper::{self, Job};
 use aegis_updates_host::process::ProcessManager;
-use aegis_updates_host::protection::helper::{Helper, Job};
-use aegis_updates_host::protection::{Protector, helper};
+use aegis_updates_host::protection::Protector;
+use aegis_updates_host::protection::launcher::Helper;
 
 use super::data_directory::DataDirectory;
 use super::{host, supervisor_commands};

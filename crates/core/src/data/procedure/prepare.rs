@@ -13,8 +13,8 @@ use crate::data::host::{DataHost, Process, Sampling};
 use crate::data::reasons::{Finding, Hold};
 use crate::data::records::{Origin, Pending, Records, Restart};
 use crate::data::status::{LossCause, LostData};
+use crate::data::task::DataTask;
 use crate::data::unknown::Unknown;
-use crate::host_machine::DataTask;
 use crate::plans::data_policy::REPLICATED_WRITES;
 
 /// The result of a step that allows the restart.

@@ -15,8 +15,8 @@ use crate::data::host::{DataHost, Process, Sampling};
 use crate::data::reading::models_of;
 use crate::data::reasons::{Finding, Hold};
 use crate::data::records::{Origin, Pending, Records, Restart, is_unbroken};
+use crate::data::task::DataTask;
 use crate::data::unknown::Unknown;
-use crate::host_machine::DataTask;
 
 /// Prepares the files for a start of `binary`. The start must not happen if this fails.
 ///

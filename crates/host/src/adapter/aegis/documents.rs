@@ -15,8 +15,8 @@ use serde_json::value::RawValue;
 use super::Aegis;
 use super::count::{bad_response, encode_path_segment};
 use crate::adapter::json_stream;
-use crate::protection::io_failure;
 use crate::storage::files::io_context;
+use crate::storage::files::io_failure;
 
 /// The name of the model, and of its directory.
 pub(crate) const DOCUMENTS_MODEL: &str = "documents";

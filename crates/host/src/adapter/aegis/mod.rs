@@ -28,7 +28,7 @@ use serde_json::{Value, json};
 
 use super::request::BufferedResponse;
 use super::{Error, HealthSample, Peer, PeerView, Probe, RejoinEvidence, request};
-use crate::protection::FENCE_SOURCE;
+use crate::adapter::FENCE_SOURCE;
 
 /// The administrator that a trial creates in its copy of the data.
 pub(crate) const TRIAL_USER: &str = "aegis-updates-trial";

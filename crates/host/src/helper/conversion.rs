@@ -10,9 +10,9 @@ use aegis_updates_core::data::reading::Reading;
 use aegis_updates_core::data::unknown::Unknown;
 
 use super::file_jobs::{Location, check_room, check_room_with};
-use super::io_failure;
 use crate::adapter::Adapter;
 use crate::copies::{DataDir, EXPORT, Store};
+use crate::storage::files::io_failure;
 
 /// Exports from the live database. `is_wanted` tells whether the daemon is still waiting.
 pub async fn run(

@@ -5,18 +5,16 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::OTHER_FILES;
-use aegis_updates_core::data::copy::{CopyId, CopyInfo, CopyKind};
+use aegis_updates_core::data::copy::{CopyId, CopyKind};
 use aegis_updates_core::data::unknown::Unknown;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::helper::{Helper, Job};
-use super::io_failure;
 use crate::adapter::Adapter;
 use crate::binary::free_space;
 use crate::copies::{DataDir, Store};
 use crate::process::launch::{Launch, argument};
-use crate::storage::files::run_blocking;
+use crate::storage::files::io_failure;
 use crate::system::session::Owner;
 
 /// Left free for the live database's own writes.
@@ -74,20 +72,6 @@ impl Location {
 
     pub fn open(&self) -> Result<DataDir, Unknown> {
         DataDir::open(&self.path, self.owner.clone()).map_err(io_failure)
-    }
-
-    /// Lists the copies. The helper is needed only if the daemon's sandbox hides them.
-    pub async fn list(&self, helper: &Helper) -> Result<Vec<CopyInfo>, Unknown> {
-        let path = self.path.clone();
-        let listed = run_blocking(move || {
-            let store = Store::open(&path).ok();
-            let store = store.filter(|store| !store.has_unfinished_restore())?;
-            store.list().ok()
-        });
-        match listed.await {
-            Some(copies) => Ok(copies),
-            None => helper.run(Job::Files(self.clone(), FileJob::List)).await,
-        }
     }
 }
 

@@ -13,10 +13,10 @@ use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
-use super::helper::{run_tool, tool_command};
-use super::io_failure;
+use super::tools::{run_tool, tool_command};
 use crate::copies::{SCRATCH, Store};
 use crate::process::proc;
+use crate::storage::files::io_failure;
 use crate::storage::files::{self, io_context};
 use crate::system::session::{Owner, as_user};
 

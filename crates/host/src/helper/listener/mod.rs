@@ -23,7 +23,7 @@ mod tests;
 mod upstream;
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -49,10 +49,6 @@ use self::queue::Queue;
 use self::redirect::Redirect;
 pub use self::redirect::probe;
 use self::upstream::{Delivery, QUERY_PATH, REPLICATED_HEADER, Upstream};
-
-/// The source address from which the daemon reaches its database while clients are refused. The
-/// daemon lacks the capability to mark its sockets.
-pub const FENCE_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 174, 97, 1);
 
 /// If the queue is no shorter after this much replay, new writes are let past it.
 const CATCH_UP_INTERVAL: Duration = Duration::from_secs(30);

@@ -12,8 +12,8 @@ use std::time::SystemTime;
 
 use super::control::{Control, Report};
 use super::upstream::Delivery;
-use crate::protection::describe;
 use crate::storage::files;
+use crate::storage::files::describe;
 use crate::storage::files::io_context;
 
 /// The file extension of a statement that is waiting to be sent.

@@ -24,7 +24,7 @@ use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
 use crate::process::ProcessIdentity;
-use crate::protection::describe;
+use crate::storage::files::describe;
 use crate::storage::files::io_context;
 use crate::storage::{files, json_file};
 

@@ -19,17 +19,18 @@ use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::conversion;
 use super::file_jobs::{Location, check_room, model_of};
-use super::helper::{describe_failure, run_tool, tool_command};
 use super::sandbox::{self, Confinement, PRIVATE_TMPFS};
-use super::session::unix_ms;
-use super::{conversion, io_failure};
+use super::tools::{describe_failure, run_tool, tool_command};
 use crate::adapter::Adapter;
 use crate::copies::{DataDir, Store};
 use crate::installation::install::Install;
 use crate::process::launch::Launch;
+use crate::storage::files::io_failure;
 use crate::supervisor::log;
 use crate::system::session::{self, Owner};
+use crate::system::wall_clock::unix_ms;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const LOG_LINES: usize = 5;

@@ -13,9 +13,10 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, ChildStdin};
 use tokio::time::{Instant, sleep};
 
+use super::Settings;
 use super::upstream::BYPASS_MARK;
-use super::{FENCE_SOURCE, Settings};
-use crate::protection::helper::{describe_failure, run_tool, tool_command};
+use crate::adapter::FENCE_SOURCE;
+use crate::helper::tools::{describe_failure, run_tool, tool_command};
 
 /// The netfilter hooks for connections from other hosts and from this host.
 const CHAINS: [&str; 2] = ["prerouting", "output"];

@@ -1,0 +1,165 @@
+//! Starts the root helper (`crate::helper`) for a job, and reads its result.
+//!
+//! The daemon's systemd unit forbids namespaces, firewall rules and writes to most directories.
+//! Under systemd the helper is therefore a transient unit.
+
+use std::ffi::OsString;
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use aegis_updates_core::data::copy::CopyInfo;
+use aegis_updates_core::data::unknown::Unknown;
+use serde::de::DeserializeOwned;
+use tokio::process::Command;
+
+use crate::copies::Store;
+use crate::helper::file_jobs::{FileJob, Location};
+use crate::helper::tools::describe_failure;
+use crate::helper::{Job, JobDocument, owner_prefix, read};
+use crate::storage::files::{io_context, io_failure, run_blocking};
+use crate::storage::{files, json_file};
+
+/// How often a job on files is run if its process dies. Each is safe to repeat.
+const FILE_JOB_ATTEMPTS: usize = 3;
+
+/// Starts helper processes.
+#[derive(Debug, Clone)]
+pub struct Helper {
+    /// Holds the job files, the stored writes and the state of the data checks.
+    pub directory: PathBuf,
+    /// The helper's command line, up to the job file.
+    pub command: Vec<OsString>,
+    /// The `systemd-run` command line, if the daemon is a systemd service.
+    pub transient_unit: Option<Vec<OsString>>,
+}
+
+/// Deletes a job's files when the caller stops waiting.
+struct JobFile(PathBuf);
+
+impl Drop for JobFile {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.0);
+        let _ = fs::remove_file(self.0.with_extension("result"));
+    }
+}
+
+impl Helper {
+    pub(super) fn create_directory(&self) -> Result<(), files::Error> {
+        let created = DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.directory);
+        created.map_err(io_context("create", &self.directory))
+    }
+
+    /// Runs a job and waits for its result.
+    pub(super) async fn run<T: DeserializeOwned>(&self, job: Job) -> Result<T, Unknown> {
+        let mut attempts_left = match job {
+            Job::Files(..) => FILE_JOB_ATTEMPTS,
+            _ => 1,
+        };
+        let file = JobFile(self.write_job(job).await?);
+        let unit = self.transient_unit.as_ref();
+        let wrapper = unit.map(|unit| [&unit[..], &["--wait".into()]].concat());
+        loop {
+            let mut command = self.build_command(wrapper.clone().unwrap_or_default(), &file.0);
+            let output = command.stderr(Stdio::piped()).output().await;
+            let output = output.map_err(cannot_start)?;
+            let result = json_file::read::<JobDocument<_>>(&file.0.with_extension("result"));
+            attempts_left -= 1;
+            match result.map_err(io_failure)? {
+                Some(result) => return result.content,
+                None if attempts_left > 0 => {}
+                None => {
+                    return Err(Unknown::failed(describe_failure(
+                        "the helper process",
+                        &output,
+                    )));
+                }
+            }
+        }
+    }
+
+    /// Lists the copies. The helper is needed only if the daemon's sandbox hides them.
+    pub(super) async fn list_copies(&self, location: Location) -> Result<Vec<CopyInfo>, Unknown> {
+        let path = location.path.clone();
+        let listed = run_blocking(move || {
+            let store = Store::open(&path).ok();
+            let store = store.filter(|store| !store.has_unfinished_restore())?;
+            store.list().ok()
+        });
+        match listed.await {
+            Some(copies) => Ok(copies),
+            None => self.run(Job::Files(location, FileJob::List)).await,
+        }
+    }
+
+    /// Starts a job that outlives the daemon. It is not the daemon's child, because PM2 kills those.
+    pub(super) async fn spawn(&self, job: Job) -> Result<(), Unknown> {
+        let file = self.write_job(job).await?;
+        let detach = || vec!["setsid".into(), "--fork".into()];
+        let wrapper = self.transient_unit.clone().unwrap_or_else(detach);
+        match self.build_command(wrapper, &file).status().await {
+            Ok(status) if status.success() => Ok(()),
+            Ok(status) => Err(cannot_start(status)),
+            Err(error) => Err(cannot_start(error)),
+        }
+    }
+
+    /// Removes the job files and scratch copies that an earlier daemon left behind.
+    pub(super) async fn clean_up(&self) -> Result<(), Unknown> {
+        let own_prefix = owner_prefix();
+        for path in files::entries(&self.directory).unwrap_or_default() {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            if !name.starts_with("job-") || name.starts_with(&own_prefix) {
+                continue;
+            }
+            let job = read(&path);
+            files::remove_durably(&path).map_err(io_failure)?;
+            if let Ok(Job::Trial(trial)) = job {
+                let (helper, job) = (
+                    self.clone(),
+                    Job::Files(trial.location, FileJob::RemoveScratch),
+                );
+                // The removal waits for the old trial to end, so run it in the background.
+                tokio::spawn(async move { helper.run::<()>(job).await });
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes a job to a new file, and returns its path.
+    async fn write_job(&self, job: Job) -> Result<PathBuf, Unknown> {
+        let helper = self.clone();
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        let path = self.directory.join(format!("{}{number}", owner_prefix()));
+        run_blocking(move || {
+            helper.create_directory()?;
+            json_file::write(&path, &JobDocument { content: job })?;
+            Ok(path)
+        })
+        .await
+        .map_err(io_failure)
+    }
+
+    /// Builds the command line: `wrapper` (such as `systemd-run`), the helper and the job file.
+    fn build_command(&self, wrapper: Vec<OsString>, job: &Path) -> Command {
+        let mut words = wrapper.iter().chain(&self.command);
+        let mut command = Command::new(words.next().cloned().unwrap_or_default());
+        command
+            .args(words)
+            .arg(job)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        command
+    }
+}
+
+fn cannot_start(why: impl std::fmt::Display) -> Unknown {
+    Unknown::failed(format!("cannot start the helper process: {why}"))
+}
