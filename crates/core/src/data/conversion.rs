@@ -3,9 +3,11 @@
 //! The binary that wrote the data exports it into a copy of its own, in a form that every version
 //! reads. That copy is used only if the old binary reads the same IDs and values from it in a trial.
 
+use super::copy::CopyKind;
 use super::decision::Restore;
 use super::facts::{Converted, Facts, Files, Question, Stop, Trial};
 use super::reading::Reading;
+use super::situation::Situation;
 use super::unknown::Unknown;
 
 pub(super) enum Outcome {
@@ -22,7 +24,7 @@ pub(super) fn convert(facts: &Facts, model: &str) -> Result<Outcome, Stop> {
     }
     let Converted { copy, reading } = match facts.answers.conversions.get(model) {
         None => return Err(Stop::Ask(Question::Convert(model.to_owned()))),
-        Some(Ok(converted)) if is_complete(facts, model, &converted.reading) => converted,
+        Some(Ok(converted)) if is_complete(facts, model, &converted.reading)? => converted,
         Some(Err(why)) if why.is_interruption() => return Ok(Outcome::Interrupted(why.clone())),
         Some(_) => return Ok(Outcome::Impossible),
     };
@@ -50,14 +52,31 @@ pub(super) fn convert(facts: &Facts, model: &str) -> Result<Outcome, Stop> {
 
 /// Whether the writer has exported all that the node should hold. A conversion would otherwise make
 /// the writer's own loss permanent.
-fn is_complete(facts: &Facts, model: &str, exported: &Reading) -> bool {
-    let reads_all_files = facts.counted().unwrap_or(exported).reads_all_files(model);
-    let is_verified = !facts.is_unverified
-        || facts.files != Files::Live
-        || facts.missing.iter().all(|loss| loss.model != model)
-            && facts
-                .earlier
-                .as_ref()
-                .is_some_and(|it| it.loss(model, exported).is_none());
-    reads_all_files && is_verified && (facts.counted().is_some() || exported.has_records(model))
+fn is_complete(facts: &Facts, model: &str, exported: &Reading) -> Result<bool, Stop> {
+    let is_verified = match &facts.situation {
+        Situation::Verified | Situation::Fenced { .. } => true,
+        Situation::Exposed { missing } => {
+            let earlier = facts.earlier.as_ref();
+            missing.iter().all(|loss| loss.model != model)
+                && earlier.is_some_and(|it| it.loss(model, exported).is_none())
+        }
+    };
+    Ok(is_verified
+        && (facts.counted().is_some() || exported.has_records(model))
+        && reads_all_files(facts, model, facts.counted().unwrap_or(exported))?)
+}
+
+/// Whether the writer reads every file of the model, apart from those that were unreadable before
+/// the roll. The conversion leaves those as they are.
+fn reads_all_files(facts: &Facts, model: &str, writer: &Reading) -> Result<bool, Stop> {
+    if writer.reads_all_files(model, &Reading::default()) {
+        return Ok(true);
+    }
+    let Some(copy) = facts.targets_copy(CopyKind::BeforeUpdate) else {
+        return Ok(false);
+    };
+    let before = facts.trial(Trial::new(&Files::Copy(copy.clone()), &[facts.task.target]))?;
+    Ok(before
+        .step(0)
+        .is_ok_and(|before| writer.reads_all_files(model, before)))
 }

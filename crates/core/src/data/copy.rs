@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::base::digest::Digest;
+use crate::base::ids::PlanId;
 
 const ID_LENGTH_MAX: usize = 100;
 
@@ -55,6 +56,16 @@ impl CopyId {
         Self(format!("converted-{number}"))
     }
 
+    /// Names the copy that `--back-up-data` makes: one per plan, however often the start is retried.
+    pub fn whole_directory(plan: PlanId, binary: Digest) -> Self {
+        Self(format!("{plan}-{binary}"))
+    }
+
+    /// Names the copy of the files that a restore of this `--back-up-data` copy replaces.
+    pub fn replaced(&self) -> Self {
+        Self(format!("replaced-{self}"))
+    }
+
     pub fn is_converted(&self) -> bool {
         self.0.starts_with("converted-")
     }
@@ -98,4 +109,11 @@ impl CopyInfo {
     pub fn age_order(&self) -> (Option<u64>, u64) {
         (self.id.number(), self.created_unix_ms)
     }
+}
+
+/// Returns the newest copy of this kind that `binary` wrote.
+pub fn newest(copies: &[CopyInfo], kind: CopyKind, binary: Digest) -> Option<&CopyId> {
+    let copies = copies.iter();
+    let own = copies.filter(|copy| copy.kind == kind && copy.binary == Some(binary));
+    Some(&own.max_by_key(|copy| copy.age_order())?.id)
 }

@@ -16,6 +16,7 @@ use super::evidence::{self, Evidence, lost_with_process};
 use super::facts::{Facts, Files, Live, Stop, Storage, Trial};
 use super::reading::{Amount, Loss, Reading, merge, models_of};
 use super::reasons::{Action, Consent, Finding, Hold};
+use super::situation::Situation;
 use super::unknown::Unknown;
 use crate::plans::data_policy::{DataPolicy, REPLICATED_WRITES};
 
@@ -24,7 +25,7 @@ use crate::plans::data_policy::{DataPolicy, REPLICATED_WRITES};
 pub struct Start {
     /// The restores to run, in order.
     pub restores: Vec<Restore>,
-    /// The executor restores a `--back-up-data` copy, so the data is not compared afterwards.
+    /// The only restore is that of a `--back-up-data` copy, so the data is not compared afterwards.
     pub restores_whole_directory: bool,
     /// The models in memory that the target was seen to keep. `None` without a trial.
     pub survivors: Option<BTreeSet<String>>,
@@ -43,16 +44,32 @@ pub struct Restore {
     pub expected: Option<Reading>,
 }
 
-/// Returns the permission to start, a fact that is still needed, or the reason to refuse.
-pub fn decide(facts: &Facts) -> Result<Start, Stop> {
-    let mut start = Start::default();
-    // The live files may be damaged, and hold nothing that this copy lacks.
-    if let Files::Copy(copy) = &facts.files {
-        start.restores.push(Restore {
+impl Start {
+    /// Returns the start that follows the restore of a `--back-up-data` copy.
+    pub fn on_whole_copy(copy: &CopyId) -> Self {
+        Self {
+            restores: vec![Restore::everything(copy)],
+            restores_whole_directory: true,
+            ..Self::default()
+        }
+    }
+}
+
+impl Restore {
+    pub fn everything(copy: &CopyId) -> Self {
+        Self {
             copy: copy.clone(),
             models: None,
             expected: None,
-        });
+        }
+    }
+}
+
+/// Returns the permission to start, a fact that is still needed, or the reason to refuse.
+pub fn decide(facts: &Facts) -> Result<Start, Stop> {
+    let mut start = Start::default();
+    if let Situation::Fenced { copy, .. } = &facts.situation {
+        start.restores.push(Restore::everything(copy));
     }
     let whole_copy = facts.targets_copy(CopyKind::WholeDirectory);
     let mut losses = match (&facts.task.policy.restore_copy, whole_copy) {
@@ -68,11 +85,11 @@ pub fn decide(facts: &Facts) -> Result<Start, Stop> {
     }
     let unsaved = facts.counted().into_iter().flat_map(|live| &live.unsaved);
     let losses = merge(
-        unsaved.map(|it| Loss::new(it, Amount::Unsaved)).collect(),
         losses,
+        unsaved.map(|it| Loss::new(it, Amount::Unsaved)).collect(),
     );
     let none = BTreeSet::new();
-    let survivors = start.survivors.as_ref().or(facts.survivors.as_ref());
+    let survivors = start.survivors.as_ref().or(facts.survivors());
     let losses = merge(losses, lost_with_process(facts, survivors.unwrap_or(&none)));
     let policy = &facts.task.policy;
     let (accepted, refused): (Vec<_>, Vec<_>) = losses
@@ -119,7 +136,7 @@ fn without_directory(facts: &Facts) -> Result<Vec<Loss>, Stop> {
     }
     match (&facts.live, facts.layout.storage) {
         // An unverified process has no data of its own.
-        _ if facts.is_unverified => Ok(Vec::new()),
+        _ if facts.situation != Situation::Verified => Ok(Vec::new()),
         (Live::Stopped, _) => Ok(Vec::new()),
         (Live::Counted(live), Storage::Memory) => Ok(live.losses(&Reading::default())),
         (Live::Uncounted { .. }, Storage::Memory) => {
@@ -137,52 +154,51 @@ fn without_directory(facts: &Facts) -> Result<Vec<Loss>, Stop> {
 
 /// Returns the losses of an update or a restart.
 fn go_forward(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
-    // What the live files lack stays lost, and a binary that has just lost data would do so again.
-    let repeats_loss = facts.is_rehearsal && facts.lost_by == Some(facts.task.target);
-    let missing = if repeats_loss || facts.files == Files::Live {
-        facts.missing.clone()
-    } else {
-        Vec::new()
+    // A binary that has just lost data would do so again, and what the live files lack stays lost.
+    let (repeated, was_converted) = match &facts.situation {
+        Situation::Fenced {
+            lost_by_target,
+            was_converted,
+            ..
+        } if facts.is_rehearsal() => (lost_by_target.clone(), *was_converted),
+        Situation::Fenced { was_converted, .. } => (Vec::new(), *was_converted),
+        Situation::Verified | Situation::Exposed { .. } => (Vec::new(), false),
     };
+    let missing = merge(facts.situation.missing(), repeated.clone());
     // After the drain, only records that have since appeared in memory need another trial.
-    let is_rehearsed = facts.survivors.as_ref().is_some_and(|survivors| {
+    let is_rehearsed = facts.survivors().is_some_and(|survivors| {
         let mut in_memory = lost_with_process(facts, survivors).into_iter();
         in_memory.all(|loss| facts.task.policy.accepts(&loss.model))
     });
-    if facts.task.policy.skip_rehearsal
-        || is_rehearsed && missing.is_empty() && !facts.undoes_conversion
-    {
+    if facts.task.policy.skip_rehearsal || is_rehearsed && missing.is_empty() && !was_converted {
         return Ok(missing);
     }
     let mut evidence = evidence::gather(facts)?;
     let reading = evidence.target.map_err(does_not_start)?;
-    if facts.undoes_conversion
+    if was_converted
         && let Some((model, why)) = convert_unreadable(facts, &mut evidence, start)?.pop()
     {
         return Err(Hold::NotConverted { model, why }.into());
     }
     start.survivors = Some(survivors(facts, reading));
     start.findings.extend(evidence.findings);
-    let repeated = if repeats_loss && facts.files != Files::Live {
-        missing
-    } else {
-        Vec::new()
-    };
-    Ok(merge(evidence.unreadable, repeated))
+    Ok(merge(
+        merge(evidence.unsaved, evidence.unreadable),
+        repeated,
+    ))
 }
 
 /// Chooses the models that a rollback converts or restores, and returns its losses.
 fn roll_back(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
     let copy = facts.targets_copy(CopyKind::BeforeUpdate);
-    // The target gets the very files that it left.
-    let has_left_files = facts.writer == facts.task.target
-        && (facts.files != Files::Live || !facts.is_unverified && facts.live == Live::Stopped);
-    if has_left_files {
-        return Ok(Vec::new());
-    }
-    if let Some(copy) = copy.filter(|_| facts.is_unverified)
-        && facts.changed_since(copy)?.is_empty()
-    {
+    let is_writer = facts.writer == facts.task.target;
+    let gets_own_files = match (&facts.situation, copy) {
+        (Situation::Verified, _) => is_writer && facts.live == Live::Stopped,
+        (Situation::Fenced { .. }, _) if is_writer => true,
+        (_, Some(copy)) => facts.changed_since(copy)?.is_empty(),
+        (_, None) => false,
+    };
+    if gets_own_files {
         return Ok(Vec::new());
     }
     if facts.task.policy.skip_rehearsal {
@@ -197,7 +213,7 @@ fn roll_back(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
         // destroys nothing, because the files are saved first and the node is verified afterwards.
         Err(Stop::Hold(Hold::NotRehearsed(Unknown::Unavailable { .. })))
             if facts.task.policy.recovery
-                && (facts.is_unverified || facts.live == Live::Stopped) =>
+                && (facts.situation != Situation::Verified || facts.live == Live::Stopped) =>
         {
             return Ok(roll_back_unrehearsed(facts, copy, start));
         }
@@ -214,7 +230,8 @@ fn roll_back(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
         reading.only(|model| !unreadable.contains(model) && !is_torn(model))
     });
     let interrupted = convert_unreadable(facts, &mut evidence, start)?;
-    let losses = restore_unreadable(facts, copy, evidence, start)?;
+    let unsaved = std::mem::take(&mut evidence.unsaved);
+    let losses = [unsaved, restore_unreadable(facts, copy, evidence, start)?].concat();
     // Consent is not requested for a loss that another attempt may avoid.
     let lost = models_of(&losses);
     match interrupted
@@ -238,6 +255,8 @@ fn convert_unreadable(
         match convert(facts, &model)? {
             Outcome::Proven(restore) => {
                 start.restores.push(restore);
+                // The export comes from the live process, so it has the unsaved records too.
+                evidence.unsaved.retain(|loss| loss.model != model);
                 evidence.unreadable.retain(|loss| loss.model != model);
             }
             Outcome::Interrupted(why) if !facts.task.policy.accepts(&model) => {
@@ -300,10 +319,7 @@ fn restore_unreadable(
 
 /// Restores exactly the models that the operator named, and returns the losses.
 fn roll_back_unrehearsed(facts: &Facts, copy: Option<&CopyId>, start: &mut Start) -> Vec<Loss> {
-    let missing = match facts.files {
-        Files::Live => facts.missing.clone(),
-        Files::Copy(_) => Vec::new(),
-    };
+    let missing = facts.situation.missing();
     let models = accepted_restorable(facts);
     let Some(copy) = copy.filter(|_| !models.is_empty()) else {
         return missing;
@@ -320,8 +336,7 @@ fn roll_back_unrehearsed(facts: &Facts, copy: Option<&CopyId>, start: &mut Start
 /// Handles the rollback of `roll --back-up-data`. An operator who requests it has confirmed that
 /// later writes are discarded.
 fn restore_whole(facts: &Facts, copy: &CopyId, start: &mut Start) -> Result<Vec<Loss>, Stop> {
-    start.restores.clear();
-    start.restores_whole_directory = true;
+    *start = Start::on_whole_copy(copy);
     if !facts.task.policy.recovery {
         return Ok(Vec::new());
     }
@@ -371,8 +386,7 @@ fn restore_chosen_copy(facts: &Facts, copy: &CopyId, start: &mut Start) -> Resul
         models: Some(models),
         expected,
     });
-    let missing = facts.missing.iter().filter(|_| facts.files == Files::Live);
-    Ok(merge(changes, missing.cloned().collect()))
+    Ok(merge(changes, facts.situation.missing()))
 }
 
 fn accepted_restorable(facts: &Facts) -> BTreeSet<String> {

@@ -7,10 +7,12 @@
 use std::collections::BTreeSet;
 
 use super::copy::CopyId;
-use super::facts::{Facts, Files, Live, Stop, Trial, TrialOutcome};
-use super::reading::{Amount, Loss, Reading, merge};
+use super::facts::{Facts, Files, Live, Stage, Stop, Trial, TrialOutcome};
+use super::reading::{Amount, Loss, Reading, merge, models_of};
 use super::reasons::{Finding, Hold};
+use super::situation::Situation;
 use super::unknown::Unknown;
+use super::unsaved;
 use crate::plans::version;
 
 pub(super) struct Evidence<'a> {
@@ -18,6 +20,8 @@ pub(super) struct Evidence<'a> {
     pub target: Result<&'a Reading, &'a str>,
     /// What the files hold, or held before an unverified binary ran, and the target does not read.
     pub unreadable: Vec<Loss>,
+    /// What only the live process holds.
+    pub unsaved: Vec<Loss>,
     pub findings: Vec<Finding>,
 }
 
@@ -27,6 +31,7 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
     let mut evidence = Evidence {
         target: trial.step(step),
         unreadable: Vec::new(),
+        unsaved: Vec::new(),
         findings: Vec::new(),
     };
     let mut torn = trial.torn.clone();
@@ -34,7 +39,7 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
         evidence
             .findings
             .extend(check_version(facts.task.version.as_deref(), reading)?);
-        evidence.unreadable = unreadable(facts, reading, &mut torn)?;
+        evidence.unreadable = unreadable(facts, reading, &mut torn, &mut evidence.unsaved)?;
         if forecasts(facts) {
             evidence
                 .findings
@@ -47,7 +52,7 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
     // A torn file proves nothing. An update is checked again after its restart, when it can still be
     // undone, but a rollback would replace a healthy process.
     if let Some(model) = torn.first().cloned()
-        && (evidence.target.is_err() || facts.task.is_rollback && !facts.is_rehearsal)
+        && (evidence.target.is_err() || facts.task.is_rollback && !facts.is_rehearsal())
     {
         return Err(Hold::NotRehearsed(Unknown::Torn { model }).into());
     }
@@ -74,7 +79,7 @@ fn check_version(expected: Option<&str>, target: &Reading) -> Result<Option<Find
 
 /// In the rehearsal of an update, the old binary runs after the new one, to forecast a rollback.
 fn forecasts(facts: &Facts) -> bool {
-    facts.is_rehearsal && !facts.task.is_rollback && facts.task.target != facts.writer
+    facts.is_rehearsal() && !facts.task.is_rollback && facts.task.target != facts.writer
 }
 
 /// Whether the writer is tried even if the counts agree. An automatic rollback must not depend on
@@ -87,7 +92,7 @@ fn compares_values(facts: &Facts) -> bool {
 
 /// Returns the trial in which the target runs on the files that the writer has just read and saved.
 fn pair(facts: &Facts) -> Result<&TrialOutcome, Stop> {
-    let mut trial = Trial::new(&facts.files, &[facts.writer, facts.task.target]);
+    let mut trial = Trial::new(&facts.files(), &[facts.writer, facts.task.target]);
     trial.digests.clone_from(&facts.layout.hashable);
     if forecasts(facts) && compares_values(facts) {
         trial.binaries.push(facts.writer);
@@ -109,7 +114,7 @@ fn uncompared(pair: &TrialOutcome) -> Vec<Finding> {
 /// Returns a trial of the target, and the target's step in it.
 fn target_trial(facts: &Facts) -> Result<(&TrialOutcome, usize), Stop> {
     // One trial is enough, unless the writer's own start fails or damages the files.
-    if forecasts(facts) && compares_values(facts) && !facts.is_unverified {
+    if forecasts(facts) && compares_values(facts) && facts.situation == Situation::Verified {
         let pair = pair(facts)?;
         let is_intact = |control: &Reading| {
             let damage =
@@ -124,13 +129,14 @@ fn target_trial(facts: &Facts) -> Result<(&TrialOutcome, usize), Stop> {
     }
     let binaries = [facts.task.target, facts.writer];
     let binaries = &binaries[..=usize::from(forecasts(facts))];
-    Ok((facts.trial(Trial::new(&facts.files, binaries))?, 0))
+    Ok((facts.trial(Trial::new(&facts.files(), binaries))?, 0))
 }
 
 fn unreadable(
     facts: &Facts,
     target: &Reading,
     torn: &mut BTreeSet<String>,
+    unsaved: &mut Vec<Loss>,
 ) -> Result<Vec<Loss>, Stop> {
     let is_stored = |loss: &Loss| !facts.layout.in_memory.contains(&loss.model);
     let nothing = Reading::default();
@@ -141,9 +147,8 @@ fn unreadable(
         damage.filter(is_stored).collect::<Vec<_>>()
     };
     let mut losses = Vec::new();
-    if facts.is_unverified && facts.files == Files::Live {
-        let missing = facts.missing.iter();
-        let missing = missing.filter_map(|loss| match facts.earlier {
+    if let Situation::Exposed { missing } = &facts.situation {
+        let missing = missing.iter().filter_map(|loss| match facts.earlier {
             Some(_) => earlier.loss(&loss.model, target),
             None => Some(loss.clone()),
         });
@@ -171,7 +176,7 @@ fn unreadable(
         (Err(_), None) => return Ok(merge(losses, damage())),
         // The running process is the only reader that is left. Its count is exact after the drain,
         // and the decision is made again then.
-        (Err(_), Some(_)) if facts.is_rehearsal && facts.task.is_rollback => {
+        (Err(_), Some(_)) if facts.is_rehearsal() && facts.task.is_rollback => {
             return Ok(merge(losses, unread));
         }
         (Err(_), Some(live)) => {
@@ -185,42 +190,38 @@ fn unreadable(
     };
     // If the target starts on the files as they are, but not after the writer's restart, the first
     // reading is all that there is.
-    let compared = second.map_or_else(
-        |_| Vec::new(),
-        |second| merge(control.losses(second), control.changed_values(second)),
-    );
+    let compared = match second {
+        Ok(second) => compare(facts, control, second)?,
+        Err(_) => Vec::new(),
+    };
     let unread = match counted {
         Some(_) => unread,
         None if facts.writer == facts.task.target => Vec::new(),
         None => target.newly_unread(control),
     };
-    let losses = merge(merge(losses, compared), unread);
-    check_visible(facts, target, &losses, torn)?;
-    Ok(losses)
+    *unsaved = unsaved::find(facts, [target, control], |model| torn.contains(model))?;
+    Ok(merge(merge(losses, compared), unread))
 }
 
-/// Fails if the live database has a model of which neither binary found a trace in the trials. The
-/// trials then do not see the real data, and say nothing about it.
-fn check_visible(
-    facts: &Facts,
-    target: &Reading,
-    explained: &[Loss],
-    torn: &BTreeSet<String>,
-) -> Result<(), Stop> {
-    let Some(live) = facts.counted() else {
-        return Ok(());
-    };
-    for Loss { model, .. } in target.damage_since(live) {
-        let is_settled = facts.layout.in_memory.contains(&model)
-            || facts.task.policy.accepts(&model)
-            || torn.contains(&model)
-            || live.unsaved.contains(&model)
-            || explained.iter().any(|loss| loss.model == model);
-        if !is_settled && facts.recount()?.has_records(&model) {
-            return Err(Hold::NotRehearsed(Unknown::Blind { model }).into());
+/// Returns what the target lacks of what the writer read just before it.
+fn compare(facts: &Facts, control: &Reading, target: &Reading) -> Result<Vec<Loss>, Stop> {
+    let mut losses = Vec::new();
+    for loss in control.losses(target) {
+        // Records can expire between the two steps. If so, the writer no longer reads them either.
+        if loss.all_items(|model, item| control.may_expire(model, item))
+            && let Ok(later) = facts
+                .trial(Trial::new(&facts.files(), &[facts.writer]))?
+                .step(0)
+        {
+            let mut unexpired = later.clone();
+            unexpired
+                .retain(|model, item, _| control.count(model, item) > target.count(model, item));
+            losses.extend(unexpired.loss(&loss.model, target));
+        } else {
+            losses.push(loss);
         }
     }
-    Ok(())
+    Ok(merge(losses, control.changed_values(target)))
 }
 
 /// Returns what a rollback would convert or lose, and how long its restart took.
@@ -229,7 +230,8 @@ fn forecast(facts: &Facts, new: &Reading, old: Result<&Reading, &str>) -> Vec<Fi
         return vec![Finding::RollbackWouldLose(Vec::new())];
     };
     let can_convert = |loss: &Loss| {
-        facts.layout.convertible.contains(&loss.model) && new.reads_all_files(&loss.model)
+        facts.layout.convertible.contains(&loss.model)
+            && new.reads_all_files(&loss.model, facts.counted().unwrap_or(&Reading::default()))
     };
     let (converted, lost): (Vec<_>, Vec<_>) = new.losses(old).into_iter().partition(can_convert);
     let converted = converted
@@ -245,7 +247,10 @@ fn forecast(facts: &Facts, new: &Reading, old: Result<&Reading, &str>) -> Vec<Fi
 /// Returns the stored models for which the rehearsal of a rollback says nothing about the files as
 /// they are now. Returns `None` if that cannot be told.
 pub(super) fn unrehearsed(facts: &Facts) -> Option<BTreeSet<&String>> {
-    let (live, readable) = facts.counted().zip(facts.readable.as_ref())?;
+    let Stage::Drained { readable, .. } = &facts.stage else {
+        return None;
+    };
+    let (live, readable) = facts.counted().zip(readable.as_deref())?;
     let none = BTreeSet::new();
     let is_rehearsed = |model: &String| {
         let [now, then] = [live, readable].map(|it| it.encodings.get(model).unwrap_or(&none));
@@ -259,7 +264,7 @@ pub(super) fn unrehearsed(facts: &Facts) -> Option<BTreeSet<&String>> {
         .models
         .keys()
         .filter(|model| !facts.layout.in_memory.contains(*model));
-    (!facts.is_unverified && !live.encodings.is_empty())
+    (facts.situation == Situation::Verified && !live.encodings.is_empty())
         .then(|| models.filter(|model| !is_rehearsed(model)).collect())
 }
 
@@ -308,7 +313,7 @@ pub(super) fn cost_of_restore<'a>(
     })?;
     let saved = saved.step(1).ok();
     let current = match saved {
-        Some(_) => hashing(&facts.files, &writer)?.step(0).ok(),
+        Some(_) => hashing(&facts.files(), &writer)?.step(0).ok(),
         None => None,
     };
     let changed = facts.changed_since(copy)?;
@@ -322,7 +327,9 @@ pub(super) fn cost_of_restore<'a>(
                 .counted()
                 .is_none_or(|live| live.items(model) == current.items(model))
             && (saved.has_records(model) || facts.counted().is_some());
-        reads_all && saved.has_same_records(model, current)
+        // A file that yields nothing may still hold what clients wrote.
+        let has_unread_file = models_of(&current.newly_unread(saved)).contains(model);
+        reads_all && !has_unread_file && saved.has_same_records(model, current)
     };
     let loss = |model: &String| {
         let now = facts.counted().or(current).and_then(|now| now.total(model));
@@ -335,10 +342,20 @@ pub(super) fn cost_of_restore<'a>(
         .difference(&changed)
         .filter_map(|model| reader?.loss(model, restored));
     let models = models.intersection(&changed);
-    let losses = models.filter(|model| !is_unchanged(model)).map(loss);
+    let losses: Vec<Loss> = models
+        .filter(|model| !is_unchanged(model))
+        .map(loss)
+        .collect();
+    // These files are named, because an operator who repairs them may need no restore.
+    let mut damaged = reader.map_or_else(Vec::new, |reader| reader.newly_unread(restored));
+    damaged.retain(|file| losses.iter().any(|loss| loss.model == file.model));
     Ok(RestoreCost {
         restored,
-        losses: losses.chain(still_unread).collect(),
+        losses: losses
+            .into_iter()
+            .chain(damaged)
+            .chain(still_unread)
+            .collect(),
     })
 }
 

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::copy::{CopyId, CopyInfo, CopyKind};
+use super::copy::{CopyId, CopyInfo, CopyKind, newest};
 use super::reading::{Loss, Reading};
 use super::reasons::Hold;
+use super::situation::Situation;
 use super::unknown::Unknown;
 use crate::base::digest::Digest;
 use crate::data::task::DataTask;
@@ -17,32 +18,30 @@ use crate::data::task::DataTask;
 pub struct Facts {
     pub task: DataTask,
     pub layout: Layout,
-    /// The files that hold every acknowledged write. They are a copy if no client could reach the
-    /// database since that copy was made, whatever has happened to the live files.
-    pub files: Files,
-    /// Restoring that copy undoes a conversion that an earlier attempt made.
-    pub undoes_conversion: bool,
-    /// The binary that wrote `files`.
+    pub situation: Situation,
+    pub stage: Stage,
+    /// The binary that wrote the situation's files.
     pub writer: Digest,
     pub live: Live,
     /// The newest reading of verified data. Clients may have changed anything since.
     pub earlier: Option<Reading>,
-    /// A binary has started since that reading, and has not been verified.
-    pub is_unverified: bool,
-    /// What that binary was found to lack.
-    pub missing: Vec<Loss>,
-    /// The binary that lacks it, unless it is the one that the data came from.
-    pub lost_by: Option<Digest>,
-    /// The models in memory that survived a rehearsal of this target. `None` before a rehearsal.
-    pub survivors: Option<BTreeSet<String>>,
-    /// What the target read in the rehearsal of this rollback, without the models that it could not.
-    pub readable: Option<Reading>,
     /// What the process holds in memory and the host cannot export. `None` if it exports nothing.
     pub unexportable: Option<Vec<Loss>>,
-    /// No node has been drained yet, so clients keep changing the files.
-    pub is_rehearsal: bool,
     pub copies: Vec<CopyInfo>,
     pub answers: Answers,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Stage {
+    /// The node serves, so clients keep changing the files.
+    Rehearsal,
+    /// The node is out of rotation. The fields are `None` unless this target was rehearsed.
+    Drained {
+        /// The models in memory that the target kept.
+        survivors: Option<BTreeSet<String>>,
+        /// What the target of a rollback read, without the models that it could not.
+        readable: Option<Box<Reading>>,
+    },
 }
 
 /// How the database stores its models.
@@ -57,6 +56,8 @@ pub struct Layout {
     pub hashable: BTreeSet<String>,
     /// The models that can be exported in a form that every version reads.
     pub convertible: BTreeSet<String>,
+    /// The running database saves at known intervals, and its stop saves no more than that.
+    pub saves_regularly: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -126,6 +127,8 @@ pub enum Question {
     Changes(CopyId),
     /// What does the live database hold by now?
     Recount,
+    /// What does it hold once it has saved again? The answer replaces all earlier ones.
+    AfterSave,
     /// What does the writer export of this model?
     Convert(String),
 }
@@ -136,6 +139,7 @@ pub struct Answers {
     pub changes: BTreeMap<CopyId, BTreeSet<String>>,
     pub conversions: BTreeMap<String, Result<Converted, Unknown>>,
     pub recount: Option<Result<Reading, Unknown>>,
+    pub after_save: Option<Result<Reading, Unknown>>,
 }
 
 /// Why the decision is not a start.
@@ -171,9 +175,28 @@ impl TrialOutcome {
 }
 
 impl Facts {
+    pub(super) fn files(&self) -> Files {
+        self.situation.files()
+    }
+
+    pub(super) fn is_rehearsal(&self) -> bool {
+        self.stage == Stage::Rehearsal
+    }
+
+    pub(super) const fn survivors(&self) -> Option<&BTreeSet<String>> {
+        match &self.stage {
+            Stage::Drained { survivors, .. } => survivors.as_ref(),
+            Stage::Rehearsal => None,
+        }
+    }
+
     pub(super) fn trial(&self, trial: Trial) -> Result<&TrialOutcome, Stop> {
         match self.answers.trials.get(&trial) {
             Some(Ok(outcome)) => Ok(outcome),
+            // An earlier trial has shown a shortfall, so the refusal must not advise skipping trials.
+            Some(Err(why)) if self.answers.after_save.is_some() => {
+                Err(Hold::Failed(why.clone()).into())
+            }
             Some(Err(why)) => Err(Hold::NotRehearsed(why.clone()).into()),
             None => Err(Stop::Ask(Question::Trial(trial))),
         }
@@ -181,7 +204,7 @@ impl Facts {
 
     /// Returns the models whose files may differ from those in `copy`.
     pub(super) fn changed_since(&self, copy: &CopyId) -> Result<BTreeSet<String>, Stop> {
-        match &self.files {
+        match &self.files() {
             Files::Copy(current) if current == copy => Ok(BTreeSet::new()),
             Files::Copy(_) => {
                 let mut all = self.layout.restorable.clone();
@@ -198,7 +221,8 @@ impl Facts {
     pub(super) fn recount(&self) -> Result<&Reading, Stop> {
         match &self.answers.recount {
             Some(Ok(reading)) => Ok(reading),
-            Some(Err(why)) => Err(Hold::NotRehearsed(why.clone()).into()),
+            // Only a suspected loss leads here, so the refusal must not advise skipping the check.
+            Some(Err(why)) => Err(Hold::Failed(why.clone()).into()),
             None => Err(Stop::Ask(Question::Recount)),
         }
     }
@@ -212,8 +236,6 @@ impl Facts {
 
     /// Returns the newest copy of this kind that the target wrote.
     pub(super) fn targets_copy(&self, kind: CopyKind) -> Option<&CopyId> {
-        let copies = self.copies.iter();
-        let own = copies.filter(|copy| copy.kind == kind && copy.binary == Some(self.task.target));
-        Some(&own.max_by_key(|copy| copy.age_order())?.id)
+        newest(&self.copies, kind, self.task.target)
     }
 }

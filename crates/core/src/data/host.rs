@@ -32,6 +32,9 @@ pub enum Sampling {
     /// Lets requests in flight finish. Unless clients are shut out, it also counts twice and fills in
     /// `Reading::changing`.
     Settled,
+    /// Waits until the database has had a complete regular save. Counts several times meanwhile, to
+    /// fill in `Reading::changing`.
+    AfterSave,
 }
 
 /// Any operation may fail or be interrupted at any point, and is safe to repeat.

@@ -9,8 +9,9 @@
 //! | Module | Content |
 //! |---|---|
 //! | `reading`, `fingerprint` | What a binary read from some files, and the comparison of two readings |
-//! | `facts`, `evidence`, `conversion`, `decision` | The decision before a start |
+//! | `task`, `situation`, `facts`, `evidence`, `unsaved`, `conversion`, `decision` | The decision before a start |
 //! | `carry` | What only the running process holds |
+//! | `replication` | Whether the node has missed writes that its peers replicated |
 //! | `verification` | The verdict after a start |
 //! | `copy`, `expiry` | Copies of the data directory, and when they are deleted |
 //! | `records`, `procedure`, `host` | The durable state, the steps, and the I/O that they need |
@@ -29,9 +30,12 @@ pub mod procedure;
 pub mod reading;
 pub mod reasons;
 pub mod records;
+pub mod replication;
+pub mod situation;
 pub mod status;
 pub mod task;
 pub mod unknown;
+mod unsaved;
 mod verification;
 
 /// A pseudo data model for the files that no model claims.

@@ -31,6 +31,10 @@ pub struct Reading {
     pub unsaved: BTreeSet<String>,
     /// The items whose counts changed while they were sampled, each after its model.
     pub changing: BTreeSet<(String, String)>,
+    /// The items of approximate models in which no record expires within the next hours.
+    pub lasting: BTreeSet<(String, String)>,
+    /// A request was still running when clients were shut out, and may take effect after this count.
+    pub has_running_request: bool,
     /// How the binary ran, if this reading comes from a trial.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub run: Option<Box<TrialRun>>,
@@ -69,6 +73,9 @@ pub enum Amount {
         missing: u64,
         total: u64,
         items: Vec<String>,
+        /// The running process holds these records, and its files do not.
+        #[serde(default)]
+        is_unsaved: bool,
     },
     /// The binary fails the requests for this model.
     NotServed { total: u64, why: Unknown },
@@ -100,6 +107,29 @@ impl Reading {
         self.models.get(model)?.items()
     }
 
+    pub fn count(&self, model: &str, item: &str) -> Option<u64> {
+        self.items(model)?.get(item).copied()
+    }
+
+    pub fn is_changing(&self, model: &str, item: &str) -> bool {
+        self.changing.contains(&(model.to_owned(), item.to_owned()))
+    }
+
+    pub fn may_expire(&self, model: &str, item: &str) -> bool {
+        self.is_approximate(model) && !self.lasting.contains(&(model.to_owned(), item.to_owned()))
+    }
+
+    /// Keeps the items that `keep` selects by model, name and count, and the models that have any.
+    pub fn retain(&mut self, keep: impl Fn(&str, &str, u64) -> bool) {
+        self.models.retain(|model, count| match count {
+            Count::Exact(items) | Count::Approximate(items) => {
+                items.retain(|item, count| keep(model, item, *count));
+                !items.is_empty()
+            }
+            Count::Refused(_) => false,
+        });
+    }
+
     pub fn total(&self, model: &str) -> Option<u64> {
         Some(self.items(model)?.values().sum())
     }
@@ -108,9 +138,11 @@ impl Reading {
         self.total(model).is_some_and(|total| total > 0)
     }
 
-    /// Whether the model's files are known, and each has yielded its records.
-    pub fn reads_all_files(&self, model: &str) -> bool {
-        self.unread_files.get(model).is_some_and(BTreeSet::is_empty)
+    /// Whether the model's files are known, and each has yielded its records, apart from those that
+    /// yielded none in `earlier` either.
+    pub fn reads_all_files(&self, model: &str, earlier: &Self) -> bool {
+        self.unread_files.contains_key(model)
+            && !models_of(&self.newly_unread(earlier)).contains(model)
     }
 
     pub fn is_approximate(&self, model: &str) -> bool {
@@ -175,6 +207,7 @@ impl Reading {
             missing,
             total,
             items,
+            is_unsaved: false,
         };
         (missing > 0).then(|| Loss::new(model, amount))
     }
@@ -255,6 +288,12 @@ impl Loss {
         Self { model, amount }
     }
 
+    /// Whether the loss consists of lower counts, and `explains` holds for each item.
+    pub fn all_items(&self, explains: impl Fn(&str, &str) -> bool) -> bool {
+        matches!(&self.amount, Amount::Records { items, .. }
+            if items.iter().all(|item| explains(&self.model, item)))
+    }
+
     /// Returns the number of lost records, if it is known.
     pub const fn records(&self) -> Option<u64> {
         match self.amount {
@@ -286,12 +325,18 @@ impl fmt::Display for Loss {
                 missing,
                 total,
                 items,
+                is_unsaved,
             } => {
                 write!(f, "{model}: {missing} of {total}")?;
-                if items.iter().all(|item| item == model) {
-                    return Ok(());
+                if items.iter().any(|item| item != model) {
+                    write!(f, " ({})", format_names(items))?;
                 }
-                write!(f, " ({})", format_names(items))
+                if *is_unsaved {
+                    f.write_str(
+                        ", which the running database holds but does not read back from its files",
+                    )?;
+                }
+                Ok(())
             }
             Amount::NotServed { total, why } => write!(f, "{model}: {total} unreadable ({why})"),
             Amount::Values(items) if items.iter().all(|item| item == model) => {

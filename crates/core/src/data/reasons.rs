@@ -146,10 +146,16 @@ pub enum Finding {
     /// The live database could not be counted, so trials count its files.
     CountedInTrials(Unknown),
     NotCompared(Unknown),
-    /// The count fell while clients were changing the model.
+    /// The count fell, and clients or expiry explain it.
     FewerRecords(Loss),
     WritesNotStored(Unknown),
     Lost(LostData),
+}
+
+impl Finding {
+    pub const fn is_lost(&self) -> bool {
+        matches!(self, Self::Lost(_))
+    }
 }
 
 impl From<Unknown> for Hold {
@@ -355,7 +361,10 @@ impl fmt::Display for Finding {
             Self::CountedInTrials(why) => write!(f, "counted on copies of the data, because {why}"),
             Self::NotCompared(why) => write!(f, "not checked after the restart, because {why}"),
             Self::FewerRecords(loss) => {
-                write!(f, "fewer records while clients were changing them: {loss}")
+                write!(
+                    f,
+                    "fewer records, which expired or which clients were changing: {loss}"
+                )
             }
             Self::WritesNotStored(why) => write!(
                 f,

@@ -101,6 +101,28 @@ pub(crate) fn is_unbroken(then: Option<&Fence>, now: Option<&Fence>) -> bool {
     then.is_some() && then == now
 }
 
+impl Origin {
+    pub const fn uncounted(binary: Digest) -> Self {
+        Self {
+            binary,
+            refused_login: false,
+            reading: None,
+            copy: None,
+        }
+    }
+}
+
+impl Pending {
+    /// Returns work whose decision does not rely on a fence.
+    pub const fn unfenced(start: Start) -> Self {
+        Self {
+            start,
+            fence: None,
+            save: None,
+        }
+    }
+}
+
 impl Restart {
     pub const fn new(origin: Origin, task: DataTask) -> Self {
         Self {
@@ -119,16 +141,25 @@ impl Restart {
             findings: Vec::new(),
         }
     }
-
-    /// Returns the origin's copy if it is proven to be as new as the data, and the live files may
-    /// have changed since.
-    pub fn current_copy(&self, fence: Option<&Fence>) -> Option<&CopyId> {
-        let (copy, then) = self.origin.copy.as_ref()?;
-        (self.started.is_some() && is_unbroken(then.as_ref(), fence)).then_some(copy)
-    }
 }
 
 impl Records {
+    /// Whether the database can count its data, and a plan with data checks has included it.
+    pub const fn is_checked(&self) -> bool {
+        !self.is_uncountable && self.writer.is_some()
+    }
+
+    /// Records that the `--back-up-data` copy is restored before the task's target starts.
+    pub fn plan_whole_restore(&mut self, task: &DataTask, copy: &CopyId) -> &mut Restart {
+        let origin = Origin::uncounted(self.writer.unwrap_or(task.target));
+        let restart = self
+            .restart
+            .get_or_insert_with(|| Restart::new(origin, task.clone()));
+        restart.task = task.clone();
+        restart.pending = Some(Pending::unfenced(Start::on_whole_copy(copy)));
+        restart
+    }
+
     /// Whether files must be copied or restored before this binary starts.
     pub fn delays_start_of(&self, binary: Digest) -> bool {
         self.restart.as_ref().is_some_and(|restart| {

@@ -33,7 +33,8 @@ pub struct LostData {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LossCause {
-    /// The records existed only in the memory of a process that has exited.
+    /// The records existed only in the memory of a process that has exited, or no binary reads
+    /// them back from its files.
     Restart,
     /// The count fell during a restart in which clients were not shut out, so they may have
     /// deleted the records.

@@ -2,14 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use super::reading::{Amount, Loss, Reading, merge, models_of};
+use super::copy::CopyId;
+use super::reading::{Loss, Reading, merge, models_of};
 use super::reasons::Finding;
 use super::status::{LossCause, LostData};
+use crate::base::digest::Digest;
 
 /// What some models should hold.
 pub(super) struct Expected {
     pub reading: Reading,
     pub basis: Basis,
+    /// The copy that going back would restore, and the binary that would read it.
+    pub source: Option<(CopyId, Digest)>,
+    /// What that binary reads from it now. `None` unless a trial was needed and conclusive.
+    pub control: Option<Reading>,
 }
 
 /// What a lower count means.
@@ -24,8 +30,11 @@ pub(super) enum Basis {
 }
 
 /// The losses that do not keep a node out of rotation.
+#[derive(Default)]
 pub(super) struct Tolerance {
     pub accepted: BTreeSet<String>,
+    /// A loss that was accepted for an update is not accepted for its rollback, unless it is final.
+    pub accepted_earlier: BTreeSet<String>,
     /// No file ever held these models, so keeping the node out would not bring them back.
     pub unrecoverable: BTreeSet<String>,
     /// A lower count that direct clients could explain is reported, which pauses the plan.
@@ -40,7 +49,8 @@ pub(super) struct Verdict {
 
 pub(super) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Tolerance) -> Verdict {
     let mut verdict = Verdict::default();
-    for Expected { reading, basis } in expected {
+    for part in expected {
+        let Expected { reading, basis, .. } = part;
         let mut damage = actual.damage_since(reading);
         damage.retain(|loss| reading.models.contains_key(&loss.model));
         let damaged = models_of(&damage);
@@ -62,7 +72,20 @@ pub(super) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Toleran
             let finding = if tolerance.accepted.contains(model) {
                 Finding::Accepted(loss)
             } else if tolerance.unrecoverable.contains(model) && is_served {
-                lost(LossCause::Restart)
+                match tolerance.accepted_earlier.contains(model) {
+                    true => Finding::Accepted(loss),
+                    false => lost(LossCause::Restart),
+                }
+            } else if is_served && part.is_final(&loss, actual) {
+                if !damaged.contains(model) && is_explained(&loss, reading, actual) {
+                    Finding::FewerRecords(loss)
+                } else if tolerance.accepted_earlier.contains(model) {
+                    Finding::Accepted(loss)
+                } else if *basis == Basis::Exact || damaged.contains(model) {
+                    lost(LossCause::Restart)
+                } else {
+                    lost(LossCause::Unexplained)
+                }
             } else if *basis == Basis::Exact || !is_served || damaged.contains(model) {
                 verdict.missing.push(loss);
                 continue;
@@ -82,11 +105,31 @@ pub(super) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Toleran
 
 /// Whether clients were seen to change every table or collection that has shrunk.
 fn is_changing(loss: &Loss, readings: [&Reading; 2]) -> bool {
-    let Amount::Records { items, .. } = &loss.amount else {
-        return false;
-    };
-    let mut items = items.iter().map(|item| (loss.model.clone(), item.clone()));
-    items.all(|item| readings.iter().any(|it| it.changing.contains(&item)))
+    loss.all_items(|model, item| readings.iter().any(|it| it.is_changing(model, item)))
+}
+
+/// Whether expiry or a client accounts for a lower count.
+pub(super) fn is_explained(loss: &Loss, before: &Reading, after: &Reading) -> bool {
+    before.has_running_request
+        || loss.all_items(|model, item| before.may_expire(model, item))
+        || is_changing(loss, [before, after])
+}
+
+impl Expected {
+    /// Whether going back would recover none of these records (R12).
+    fn is_final(&self, loss: &Loss, actual: &Reading) -> bool {
+        let model = &loss.model;
+        match (&self.source, &self.control) {
+            (_, Some(control)) => {
+                control.items(model).is_some()
+                    && control.loss(model, actual).is_none()
+                    && !models_of(&actual.newly_unread(control)).contains(model)
+            }
+            (Some(_), None) => false,
+            // An irreversible update has no copy, and expiry must not fail it.
+            (None, None) => loss.all_items(|model, item| self.reading.may_expire(model, item)),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -98,6 +141,7 @@ mod tests {
     fn lower_count_is_missing_data_only_if_clients_were_shut_out() {
         let tolerance = Tolerance {
             accepted: BTreeSet::new(),
+            accepted_earlier: BTreeSet::new(),
             unrecoverable: BTreeSet::new(),
             reports_possible_loss: true,
         };
@@ -105,6 +149,8 @@ mod tests {
             let expected = Expected {
                 reading: reading("keys=9"),
                 basis,
+                source: None,
+                control: None,
             };
             let verdict = judge(&[expected], &reading(actual), &tolerance);
             (verdict.missing.len(), verdict.findings.len())
@@ -114,6 +160,44 @@ mod tests {
         assert_eq!(judge(Basis::Old, "keys=8"), (0, 0));
         // No client makes a model's files disappear.
         assert_eq!(judge(Basis::Old, "keys=0"), (1, 0));
+    }
+
+    #[test]
+    fn node_fails_only_if_going_back_may_recover_something() {
+        let tolerance = Tolerance::default();
+        let plain = |_: &mut Reading| {};
+        let busy = |it: &mut Reading| it.has_running_request = true;
+        let recent = |it: &mut Reading| it.lasting = it.differences(&reading("timeseries=0"));
+        for (model, [before, after], control, prepare, outcome) in [
+            ("keys", [9, 8], Some(9), plain as fn(&mut Reading), "fails"),
+            ("keys", [9, 8], None, plain, "fails"),
+            ("keys", [9, 7], Some(8), plain, "fails"),
+            ("keys", [9, 8], Some(8), plain, "loss"),
+            ("keys", [9, 8], Some(8), busy, "note"),
+            ("keys", [9, 8], Some(9), busy, "fails"),
+            // The file is gone, which no request explains.
+            ("keys", [9, 0], Some(0), busy, "loss"),
+            ("timeseries", [1, 0], Some(0), plain, "note"),
+            ("timeseries", [1, 0], Some(0), recent, "loss"),
+            ("timeseries", [1, 0], Some(1), plain, "fails"),
+        ] {
+            let holding = |count| reading(&format!("{model}={count}"));
+            let mut expected = Expected {
+                reading: holding(before),
+                basis: Basis::Exact,
+                source: Some((CopyId::numbered(1), Digest::of(b"old"))),
+                control: control.map(holding),
+            };
+            prepare(&mut expected.reading);
+            let verdict = judge(&[expected], &holding(after), &tolerance);
+            let actual = match (&verdict.missing[..], &verdict.findings[..]) {
+                ([_], []) => "fails",
+                ([], [Finding::Lost(_)]) => "loss",
+                ([], [Finding::FewerRecords(_)]) => "note",
+                other => panic!("{other:?}"),
+            };
+            assert_eq!(actual, outcome, "{model}: {before}, {after}, {control:?}");
+        }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown, sym
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::fs::{Access, AtFlags, CWD, OFlags, XattrFlags};
+use rustix::fs::{Access, AtFlags, CWD, OFlags, SeekFrom, XattrFlags, seek};
 
 use crate::binary::install::copy::{copy_contents, copy_unpaced};
 use crate::storage::files::{Error, io_context};
@@ -225,6 +225,10 @@ impl DataDir {
         for attempt in 0..COPY_ATTEMPTS {
             let source = self.open_file(entry)?;
             let version = || {
+                // Waits for a write or truncation in progress, which holds the file's lock. It fails
+                // on an empty file.
+                let _ = seek(&source, SeekFrom::Data(0));
+                seek(&source, SeekFrom::Start(0))?;
                 let metadata = source.metadata()?;
                 io::Result::Ok((metadata.len(), metadata.mtime(), metadata.mtime_nsec()))
             };

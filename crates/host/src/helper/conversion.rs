@@ -11,8 +11,9 @@ use aegis_updates_core::data::unknown::Unknown;
 
 use super::file_jobs::{Location, check_room, check_room_with};
 use crate::adapter::Adapter;
+use crate::binary::install::copy::copy_contents;
 use crate::copies::{DataDir, EXPORT, Store};
-use crate::storage::files::io_failure;
+use crate::storage::files::{io_context, io_failure};
 
 /// Exports from the live database. `is_wanted` tells whether the daemon is still waiting.
 pub async fn run(
@@ -60,7 +61,33 @@ pub async fn export(
         });
         created.map_err(io_failure)
     };
-    adapter.as_aegis()?.export_documents(create).await
+    let reading = adapter.as_aegis()?.export_documents(create).await?;
+    // The export replaces the directory, so it must include the files that the database skips.
+    let entries = data
+        .list(Path::new(&conversion.model))
+        .map_err(io_failure)?;
+    let listed = adapter.as_aegis()?.count_documents().await?;
+    for entry in entries {
+        let name = entry.file_name().unwrap_or_default().to_string_lossy();
+        let is_file = data
+            .inspect(&entry)
+            .map_err(io_failure)?
+            .is_some_and(|it| it.is_file());
+        let exported = scratch
+            .inspect(&directory.join(&*name))
+            .map_err(io_failure)?;
+        let is_listed = name
+            .strip_suffix(".json")
+            .is_some_and(|it| listed.contains_key(it));
+        if is_file && exported.is_none() && !is_listed {
+            let source = data.open_file(&entry).map_err(io_failure)?;
+            let copied = copy_contents(&source, &create(&name)?);
+            copied
+                .map_err(io_context("copy", &entry))
+                .map_err(io_failure)?;
+        }
+    }
+    Ok(reading)
 }
 
 /// Makes the export a copy. Fails unless the rollback still has room to save the files that it

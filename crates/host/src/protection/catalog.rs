@@ -47,9 +47,7 @@ impl Catalog {
         let state = State::load(&self.helper).await?;
         match self.location(&state).filter(|_| exists) {
             None => Err(Error::NoSuchCopy(id)),
-            Some(_) if state.records.needs(&id) || state.half_restored_copy() == Some(&id) => {
-                Err(Error::InUse(id))
-            }
+            Some(_) if state.records.needs(&id) => Err(Error::InUse(id)),
             Some(location) => {
                 let job = Job::Files(location, FileJob::Delete(id));
                 Ok(self.helper.run(job).await?)

@@ -40,11 +40,12 @@ pub(super) async fn export(
     if carry.export.is_empty() && records.restart.is_none() {
         carry.follow(memory, None);
     }
+    let is_rehearsal = facts.is_rehearsal();
     match &mut facts.live {
         Live::Stopped => return Ok(None),
         Live::Uncounted { why, .. } if why.is_login() => {
             // The rehearsal has reported a missing login, but a password can change after it.
-            let is_refused = *why == Unknown::LoginRefused && !facts.is_rehearsal;
+            let is_refused = *why == Unknown::LoginRefused && !is_rehearsal;
             return Ok(is_refused.then(|| Finding::SettingsNotExported(why.clone())));
         }
         Live::Uncounted { in_use, .. } if carry.is_export_current(memory) => {
@@ -58,7 +59,7 @@ pub(super) async fn export(
         Live::Counted(_) | Live::Uncounted { .. } => {}
     }
     let mode = match carry.is_import_due {
-        _ if facts.is_rehearsal => ExportMode::Probe,
+        _ if is_rehearsal => ExportMode::Probe,
         true => ExportMode::Merge,
         false => ExportMode::Replace,
     };

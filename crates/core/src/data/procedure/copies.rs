@@ -1,8 +1,9 @@
 //! Deletes the copies that have expired, and spare ones if space is short.
 
-use crate::data::copy::{CopyId, CopyInfo, CopyKind};
+use crate::base::digest::Digest;
+use crate::data::copy::{CopyId, CopyInfo, CopyKind, newest};
 use crate::data::expiry::{self, REPLACED_KEPT_MS, Reachable};
-use crate::data::host::DataHost;
+use crate::data::host::{DataHost, Process};
 use crate::data::records::Records;
 use crate::data::unknown::Unknown;
 
@@ -18,6 +19,39 @@ pub async fn check_room(
         }
         result => result,
     }
+}
+
+/// Returns the `--back-up-data` copy that a rollback to this binary restores.
+pub async fn whole_copy_of(
+    host: &mut impl DataHost,
+    binary: Digest,
+) -> Result<Option<CopyId>, Unknown> {
+    Ok(newest(&host.copies().await?, CopyKind::WholeDirectory, binary).cloned())
+}
+
+/// Deletes the `--back-up-data` copies that no rollback can use, if `good` is running. The current
+/// data is valid for that binary, so its own copy must never be restored.
+pub async fn retire_whole_copies(host: &mut impl DataHost, good: Digest) -> Result<(), Unknown> {
+    let mut copies = host.copies().await?;
+    copies.retain(|copy| copy.kind == CopyKind::WholeDirectory);
+    let reachable = Reachable {
+        running: good,
+        rollback_target: None,
+        is_irreversible: false,
+    };
+    for copy in expiry::unusable(&copies, reachable, &expiry::Retained::new()) {
+        if host.process().await? == Process::Running(good) {
+            host.delete(&copy).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Keeps a copy of replaced files until its age limit. The caller stores the records.
+pub(super) fn retain_replaced(host: &impl DataHost, records: &mut Records, copy: CopyId) {
+    let until_ms = host.unix_ms().saturating_add(REPLACED_KEPT_MS);
+    records.retained.entry(copy).or_insert(Some(until_ms));
+    records.next_expiry_unix_ms.get_or_insert(until_ms);
 }
 
 /// Deletes the spare copies, and returns whether there were any.

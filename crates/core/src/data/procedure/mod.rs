@@ -11,6 +11,7 @@
 //! crash.
 
 mod carry;
+mod comparison;
 mod copies;
 mod prepare;
 mod questions;
@@ -18,7 +19,9 @@ mod start;
 mod verify;
 
 pub use self::carry::{catch_up, confirm_crash_reported, lost_in_crash};
-pub use self::copies::{check_room, expire_by_age, expire_unusable};
+pub use self::copies::{
+    check_room, expire_by_age, expire_unusable, retire_whole_copies, whole_copy_of,
+};
 pub use self::prepare::{Prepared, protect, rehearse};
-pub use self::start::{abandon, before_start};
+pub use self::start::{Purpose, abandon, before_start};
 pub use self::verify::{confirm_reported, verify};

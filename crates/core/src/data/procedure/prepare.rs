@@ -3,15 +3,17 @@
 use std::collections::BTreeSet;
 
 use super::carry;
-use super::copies::{check_room, delete_conversions};
+use super::copies::{check_room, delete_conversions, whole_copy_of};
 use super::questions::answer_and_decide;
 use super::start::finish_restores;
 use crate::data::OTHER_FILES;
+use crate::data::copy::{CopyId, CopyKind};
 use crate::data::decision::consent;
-use crate::data::facts::{Answers, Facts, Files, Live, Storage};
+use crate::data::facts::{Answers, Facts, Files, Live, Stage, Storage};
 use crate::data::host::{DataHost, Process, Sampling};
 use crate::data::reasons::{Finding, Hold};
 use crate::data::records::{Origin, Pending, Records, Restart};
+use crate::data::situation::Situation;
 use crate::data::status::{LossCause, LostData};
 use crate::data::task::DataTask;
 use crate::data::unknown::Unknown;
@@ -20,7 +22,7 @@ use crate::plans::data_policy::REPLICATED_WRITES;
 /// The result of a step that allows the restart.
 #[derive(Debug, Default)]
 pub struct Prepared {
-    /// `false` if the database cannot count its data.
+    /// `verify` must follow.
     pub is_checked: bool,
     pub findings: Vec<Finding>,
 }
@@ -70,10 +72,12 @@ async fn try_rehearse(
     task: &DataTask,
 ) -> Result<Prepared, Hold> {
     let Some(process) = begin(host, records).await? else {
-        return without_checks(task);
+        return without_counts(host, records, task)
+            .await
+            .map(|_| Prepared::default());
     };
     let mut facts = observe(host, records, task, process, Sampling::Once).await?;
-    facts.is_rehearsal = true;
+    facts.stage = Stage::Rehearsal;
     let carried = carry::export(host, records, &mut facts).await?;
     let mut findings = remarks(&facts);
     findings.extend(carried);
@@ -95,7 +99,9 @@ async fn try_rehearse(
     let start = match (answer_and_decide(host, &mut facts).await, write_store) {
         (Err(Hold::NotRehearsed(Unknown::NotCountable)), _) if facts.earlier.is_none() => {
             records.is_uncountable = true;
-            return without_checks(task);
+            return without_counts(host, records, task)
+                .await
+                .map(|_| Prepared::default());
         }
         // One flag must allow the next attempt.
         (
@@ -136,7 +142,18 @@ async fn try_protect(
     task: &DataTask,
 ) -> Result<Prepared, Hold> {
     let Some(process) = begin(host, records).await? else {
-        return without_checks(task);
+        let copy = without_counts(host, records, task).await?;
+        records.restart = None;
+        if let Some(copy) = &copy {
+            let restart = records.plan_whole_restore(task, copy);
+            if let Process::Running(binary) = host.process().await? {
+                restart.origin.binary = binary;
+            }
+        }
+        return Ok(Prepared {
+            is_checked: copy.is_some(),
+            findings: Vec::new(),
+        });
     };
     let shut_out = host.shut_out_clients().await;
     // Read before the count, so that a fence that is raised later does not vouch for it.
@@ -144,7 +161,7 @@ async fn try_protect(
     let mut facts = observe(host, records, task, process, Sampling::Settled).await?;
     let mut findings = match shut_out {
         // Otherwise the fence of an earlier attempt stands, and so does its write store.
-        Err(why) if facts.files == Files::Live => without_write_store(records, &facts, why)?,
+        Err(why) if facts.files() == Files::Live => without_write_store(records, &facts, why)?,
         _ => Vec::new(),
     };
     findings.extend(carry::export(host, records, &mut facts).await?);
@@ -189,13 +206,25 @@ async fn try_protect(
     })
 }
 
-/// Handles a database that cannot count its data.
-fn without_checks(task: &DataTask) -> Result<Prepared, Hold> {
+/// Handles a database that cannot count its data. Returns the `--back-up-data` copy that the task
+/// restores. `host_machine` keeps an automatic rollback from discarding writes with it.
+async fn without_counts(
+    host: &mut impl DataHost,
+    records: &Records,
+    task: &DataTask,
+) -> Result<Option<CopyId>, Hold> {
     if task.policy.restore_copy.is_some() {
         let restorable = BTreeSet::new();
         return Err(Hold::NothingToRestore { restorable });
     }
-    Ok(Prepared::default())
+    if !task.is_rollback {
+        return Ok(None);
+    }
+    let copy = whole_copy_of(host, task.target).await?;
+    if copy.is_some() {
+        check_room(host, records, 1).await?;
+    }
+    Ok(copy)
 }
 
 /// Completes an interrupted restore, and returns the process. Returns `None` if the database cannot
@@ -224,8 +253,13 @@ pub(super) async fn observe(
     let started = restart.and_then(|restart| restart.started);
     let origin = restart.map(|restart| &restart.origin);
     let fence = host.fence();
-    let current_copy = restart.and_then(|restart| restart.current_copy(fence.as_ref()));
-    let (writer, live) = match (origin.filter(|_| current_copy.is_some()), process) {
+    let situation = Situation::of(
+        records,
+        fence.as_ref(),
+        task.target,
+        &host.layout().in_memory,
+    );
+    let (writer, live) = match (origin.filter(|_| situation.files() != Files::Live), process) {
         (Some(origin), _) => (origin.binary, Live::Stopped),
         (None, Process::Running(binary)) => match host.count(sampling).await {
             Ok(reading) => (binary, Live::Counted(reading)),
@@ -258,26 +292,20 @@ pub(super) async fn observe(
     let rehearsed = rehearsed.filter(|(binary, _)| *binary == task.target);
     let readable = records.readable.clone();
     let readable = readable.filter(|(binaries, _)| *binaries == [task.target, writer]);
-    let mut missing = restart.map_or_else(Vec::new, |restart| restart.missing.clone());
-    // The next process gets what this one has refused to import.
-    missing.retain(|loss| !(records.carry.is_import_due && layout.in_memory.contains(&loss.model)));
     Ok(Facts {
         task: task.clone(),
         layout,
-        files: current_copy.cloned().map_or(Files::Live, Files::Copy),
-        undoes_conversion: current_copy.is_some() && records.has_converted(),
+        situation,
+        stage: Stage::Drained {
+            survivors: rehearsed.map(|(_, survivors)| survivors.clone()),
+            readable: readable.map(|(_, reading)| Box::new(reading)),
+        },
         writer,
         live,
         earlier: counted
             .map(|(reading, _)| reading.clone())
             .or(records.last_reading.clone()),
-        is_unverified: started.is_some(),
-        missing,
-        lost_by: started.filter(|binary| origin.is_some_and(|origin| origin.binary != *binary)),
-        survivors: rehearsed.map(|(_, survivors)| survivors.clone()),
-        readable: readable.map(|(_, reading)| reading),
         unexportable: None,
-        is_rehearsal: false,
         copies,
         answers: Answers::default(),
     })
@@ -294,7 +322,8 @@ async fn check_room_for(
     let is_same_binary = task.target == facts.writer;
     let copies = match facts.layout.storage {
         Storage::Memory | Storage::Unknown => return Ok(()),
-        _ if facts.files != Files::Live || task.is_irreversible => return Ok(()),
+        _ if task.is_rollback && facts.targets_copy(CopyKind::WholeDirectory).is_some() => 1,
+        _ if facts.files() != Files::Live || task.is_irreversible => return Ok(()),
         _ if task.is_rollback && is_same_binary => return Ok(()),
         _ if task.is_rollback || is_same_binary => 1,
         Storage::Directory => 2,

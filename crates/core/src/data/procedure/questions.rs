@@ -2,9 +2,12 @@
 
 use crate::data::copy::CopyId;
 use crate::data::decision::{Start, decide};
-use crate::data::facts::{Conversion, Converted, Facts, Question, Stop, Trial};
+use crate::data::facts::{
+    Answers, Conversion, Converted, Facts, Question, Stop, Trial, TrialOutcome,
+};
 use crate::data::host::{DataHost, Sampling};
 use crate::data::reasons::Hold;
+use crate::data::task::DataTask;
 use crate::data::unknown::Unknown;
 
 /// How often a trial is run if its files were torn or it was interrupted.
@@ -20,15 +23,7 @@ pub(super) async fn answer_and_decide(
             Ok(start) => return Ok(start),
             Err(Stop::Hold(hold)) => return Err(hold),
             Err(Stop::Ask(Question::Trial(trial))) => {
-                let mut outcome = host.trial(&facts.task, &trial).await;
-                for _ in 1..TRIAL_ATTEMPTS {
-                    match &outcome {
-                        Ok(outcome) if !outcome.torn.is_empty() => {}
-                        Err(Unknown::Failed { .. } | Unknown::NoResponse { .. }) => {}
-                        _ => break,
-                    }
-                    outcome = host.trial(&facts.task, &trial).await;
-                }
+                let outcome = run_trial(host, &facts.task, &trial).await;
                 facts.answers.trials.insert(trial, outcome);
             }
             Err(Stop::Ask(Question::Changes(copy))) => {
@@ -39,11 +34,33 @@ pub(super) async fn answer_and_decide(
                 let converted = convert(host, facts, &model).await;
                 facts.answers.conversions.insert(model, converted);
             }
+            Err(Stop::Ask(Question::AfterSave)) => {
+                facts.answers = Answers {
+                    after_save: Some(host.count(Sampling::AfterSave).await),
+                    ..Answers::default()
+                };
+            }
             Err(Stop::Ask(Question::Recount)) => {
                 facts.answers.recount = Some(host.count(Sampling::Once).await);
             }
         }
     }
+}
+
+/// Runs a trial, and repeats it if it was inconclusive.
+pub(super) async fn run_trial(
+    host: &mut impl DataHost,
+    task: &DataTask,
+    trial: &Trial,
+) -> Result<TrialOutcome, Unknown> {
+    for _ in 1..TRIAL_ATTEMPTS {
+        match host.trial(task, trial).await {
+            Ok(outcome) if !outcome.torn.is_empty() => {}
+            Err(Unknown::Failed { .. } | Unknown::NoResponse { .. }) => {}
+            outcome => return outcome,
+        }
+    }
+    host.trial(task, trial).await
 }
 
 /// Exports a model from the live database if that responds, and otherwise from a copy of its files.
@@ -62,7 +79,7 @@ async fn convert(
     let source = facts
         .counted()
         .is_none()
-        .then(|| Trial::new(&facts.files, &[facts.writer]));
+        .then(|| Trial::new(&facts.files(), &[facts.writer]));
     let reading = host
         .convert(&facts.task, &conversion, source.as_ref())
         .await?;

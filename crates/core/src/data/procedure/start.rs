@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::carry::note_exit;
-use super::copies::delete_spare;
+use super::copies::{delete_spare, retain_replaced, whole_copy_of};
 use super::prepare::observe;
 use super::questions::answer_and_decide;
 use crate::base::digest::Digest;
 use crate::data::copy::{CopyId, CopyKind};
 use crate::data::decision::Restore;
-use crate::data::expiry::REPLACED_KEPT_MS;
 use crate::data::facts::Storage;
 use crate::data::host::{DataHost, Process, Sampling};
 use crate::data::reading::models_of;
@@ -18,34 +17,73 @@ use crate::data::records::{Origin, Pending, Records, Restart, is_unbroken};
 use crate::data::task::DataTask;
 use crate::data::unknown::Unknown;
 
+/// Why a binary is started.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose<'a> {
+    /// An update with `--back-up-data`: the copy to make, and the binary that it belongs to.
+    BackedUpUpdate(&'a CopyId, Digest),
+    Rollback,
+    Other,
+}
+
 /// Prepares the files for a start of `binary`. The start must not happen if this fails.
-///
-/// `whole_copy` names the copy that `roll --back-up-data` makes, and the binary that it belongs to.
 pub async fn before_start(
     host: &mut impl DataHost,
     binary: Digest,
-    whole_copy: Option<(&CopyId, Digest)>,
+    purpose: Purpose<'_>,
 ) -> Result<(), Hold> {
     let mut records = host.load().await?;
-    let is_routine = records.restart.is_none()
-        && (records.is_uncountable || records.writer.is_none_or(|writer| writer == binary));
-    if is_routine {
-        return Ok(());
+    // A plan of cluster version 1 does not call `protect`, and no `verify` ends its restart.
+    if purpose == Purpose::Rollback
+        && records.restart.is_none()
+        && !records.is_checked()
+        && let Some(copy) = whole_copy_of(host, binary).await?
+    {
+        records.plan_whole_restore(&DataTask::recovery(binary), &copy);
     }
-    let process = host.process().await?;
-    if matches!(process, Process::Running(_)) {
-        return Ok(());
+    let whole_copy = match purpose {
+        Purpose::BackedUpUpdate(id, writer) => Some((id, writer)),
+        Purpose::Rollback | Purpose::Other => None,
+    };
+    if records.restart.is_some() || records.is_checked() && records.writer != Some(binary) {
+        let process = host.process().await?;
+        if matches!(process, Process::Running(_)) {
+            return Ok(());
+        }
+        save_and_restore(host, &mut records, (binary, process), whole_copy).await?;
+        if !records.is_checked() {
+            records.restart = None;
+            host.store(&records).await?;
+        }
     }
+    let Some((id, writer)) = whole_copy else {
+        return Ok(());
+    };
+    // If an earlier plan's copy is still there, its binary has not run since. The files are then
+    // another release's, and must not take the place of that copy.
+    let kind = match whole_copy_of(host, writer).await? {
+        Some(existing) if existing == *id => return Ok(()),
+        Some(_) => {
+            retain_replaced(host, &mut records, id.clone());
+            host.store(&records).await?;
+            CopyKind::Replaced
+        }
+        None => CopyKind::WholeDirectory,
+    };
+    Ok(host.save(id, kind, writer).await?)
+}
+
+async fn save_and_restore(
+    host: &mut impl DataHost,
+    records: &mut Records,
+    (binary, process): (Digest, Process),
+    whole_copy: Option<(&CopyId, Digest)>,
+) -> Result<(), Hold> {
     // A restore replaces the files that show what the process held.
-    note_exit(host, &mut records).await?;
-    finish_restores(host, &mut records).await?;
+    note_exit(host, records).await?;
+    finish_restores(host, records).await?;
     let mut restart = records.restart.clone().unwrap_or_else(|| {
-        let origin = Origin {
-            binary: records.writer.unwrap_or(binary),
-            refused_login: false,
-            reading: None,
-            copy: None,
-        };
+        let origin = Origin::uncounted(records.writer.unwrap_or(binary));
         Restart::new(origin, DataTask::recovery(binary))
     });
     let pending = restart.pending.take();
@@ -54,28 +92,30 @@ pub async fn before_start(
     let pending = match pending {
         // A restore is harmless only if no client has written since it was decided.
         Some(pending)
-            if pending.start.restores.is_empty() && !pending.start.restores_whole_directory
+            if pending.start.restores.is_empty()
+                || !records.is_checked()
                 || is_unbroken(pending.fence.as_ref(), fence.as_ref()) =>
         {
             pending
         }
+        None if !records.is_checked() => return Ok(()),
         // The binary that ran last starts again, as it would after a crash.
         None if restart.started.unwrap_or(restart.origin.binary) == binary => {
             restart.started = Some(binary);
             records.restart = Some(restart);
-            return Ok(host.store(&records).await?);
+            return Ok(host.store(records).await?);
         }
         outdated => {
             if restart.task.target != binary {
                 restart.task = DataTask::recovery(binary);
             }
             let task = &restart.task;
-            let mut facts = observe(host, &mut records, task, process, Sampling::Once).await?;
+            let mut facts = observe(host, records, task, process, Sampling::Once).await?;
             let mut start = match answer_and_decide(host, &mut facts).await {
                 Ok(start) => start,
                 Err(hold) => {
                     records.refused_rollback = task.is_rollback.then(|| hold.clone());
-                    host.store(&records).await?;
+                    host.store(records).await?;
                     return Err(hold);
                 }
             };
@@ -85,7 +125,13 @@ pub async fn before_start(
             Pending { start, fence, save }
         }
     };
-    let replaced = save(host, &mut records, &mut restart, &pending, whole_copy).await?;
+    // Once it is recorded, a restore blocks every start until it has completed.
+    for Restore { copy, .. } in &pending.start.restores {
+        if host.copies().await?.iter().all(|it| it.id != *copy) {
+            return Err(Hold::NoSuchCopy(copy.clone()));
+        }
+    }
+    let replaced = save(host, records, &mut restart, &pending, whole_copy).await?;
     let restores = pending.start.restores;
     for restore in &restores {
         report_restore(host, &mut restart, restore, replaced.as_ref()).await?;
@@ -94,9 +140,11 @@ pub async fn before_start(
     let in_memory = host.layout().in_memory;
     let accepted = &restart.task.policy.accept_loss;
     let replaces_data = restart.task.is_rollback || !restores.is_empty();
-    if let Some(copy) = replaced.filter(|_| replaces_data && !accepted.is_subset(&in_memory)) {
-        let until_ms = host.unix_ms().saturating_add(REPLACED_KEPT_MS);
-        records.retained.insert(copy, Some(until_ms));
+    let is_whole = pending.start.restores_whole_directory;
+    if let Some(copy) =
+        replaced.filter(|_| is_whole || replaces_data && !accepted.is_subset(&in_memory))
+    {
+        retain_replaced(host, records, copy);
     }
     restart.unfinished.clone_from(&restores);
     // A restore of everything returns to the origin, and undoes the earlier restores.
@@ -104,14 +152,18 @@ pub async fn before_start(
         restart.restores.clear();
     }
     restart.restores.extend(restores);
-    restart.is_unchecked = pending.start.restores_whole_directory;
+    restart.is_unchecked = is_whole;
+    if is_whole {
+        // A retry must not return to the data that was replaced on purpose.
+        (restart.origin, records.last_reading) = (Origin::uncounted(binary), None);
+    }
     let missing = std::mem::take(&mut restart.missing);
     restart.suspect.extend(models_of(&missing));
     (restart.pending, restart.started) = (None, Some(binary));
     restart.start_fence = host.fence();
     records.restart = Some(restart);
-    host.store(&records).await?;
-    Ok(finish_restores(host, &mut records).await?)
+    host.store(records).await?;
+    Ok(finish_restores(host, records).await?)
 }
 
 /// Copies the live files, so that the next binary cannot destroy the only instance of anything.
@@ -124,19 +176,18 @@ async fn save(
     whole_copy: Option<(&CopyId, Digest)>,
 ) -> Result<Option<CopyId>, Hold> {
     let task = restart.task.clone();
-    if host.layout().storage != Storage::Directory
-        || task.is_irreversible
-        || pending.start.restores_whole_directory
-    {
+    if host.layout().storage != Storage::Directory || task.is_irreversible {
         return Ok(None);
     }
     let is_first = restart.started.is_none();
     let writer = restart.started.unwrap_or(restart.origin.binary);
     let whole_copy = whole_copy.filter(|(_, binary)| is_first && *binary == writer);
     let whole_copy = whole_copy.map(|(id, _)| id);
-    let id = match &pending.save {
-        Some(id) => id.clone(),
-        None => {
+    let is_whole = pending.start.restores_whole_directory;
+    let id = match (&pending.save, pending.start.restores.first()) {
+        (Some(id), _) => id.clone(),
+        (None, Some(restore)) if is_whole => restore.copy.replaced(),
+        (None, _) => {
             let copies = host.copies().await?;
             let numbers = copies.iter().filter_map(|copy| copy.id.number());
             records.last_copy = numbers.fold(records.last_copy, u64::max) + 1;
@@ -165,7 +216,7 @@ async fn save(
         saved = host.save(&id, kind, writer).await;
     }
     // The files are only of interest for a diagnosis if a current copy replaces them.
-    let is_superseded = restores.iter().any(|restore| restore.models.is_none());
+    let is_superseded = !is_whole && restores.iter().any(|restore| restore.models.is_none());
     let returns_to_writer = task.is_rollback && task.target == writer && restores.is_empty();
     match saved {
         Err(_) if is_superseded || returns_to_writer => return Ok(None),
@@ -212,6 +263,10 @@ pub(super) async fn finish_restores(
     let Some(mut restart) = restart.filter(|restart| !restart.unfinished.is_empty()) else {
         return Ok(());
     };
+    // An operator can lift the start lock. Files must not change under the process.
+    if matches!(host.process().await?, Process::Running(_)) {
+        restart.unfinished.clear();
+    }
     for restore in &restart.unfinished {
         let (copy, models) = (&restore.copy, restore.models.as_ref());
         match host.restore(copy, models).await {
@@ -221,9 +276,15 @@ pub(super) async fn finish_restores(
             result => result?,
         }
     }
-    restart.unfinished.clear();
+    let restored = std::mem::take(&mut restart.unfinished);
+    let is_whole = restart.is_unchecked;
     records.restart = Some(restart);
-    host.store(records).await
+    host.store(records).await?;
+    // Otherwise the next rollback to this binary would restore the `--back-up-data` copy again.
+    for restore in restored.iter().filter(|_| is_whole) {
+        host.delete(&restore.copy).await?;
+    }
+    Ok(())
 }
 
 /// Forgets the restart in progress, because a database backup replaces all data on purpose.

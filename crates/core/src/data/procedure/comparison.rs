@@ -1,0 +1,287 @@
+//! Gathers what a restarted database holds and what it should hold, for `verification`.
+
+use std::collections::BTreeSet;
+
+use super::questions::run_trial;
+use crate::base::digest::Digest;
+use crate::data::OTHER_FILES;
+use crate::data::facts::{Files, Storage, Trial};
+use crate::data::host::{DataHost, Fence, Sampling};
+use crate::data::reading::{Reading, models_of};
+use crate::data::reasons::Finding;
+use crate::data::records::{Records, Restart, is_unbroken};
+use crate::data::unknown::Unknown;
+use crate::data::verification::{Basis, Expected, Tolerance, Verdict, is_explained, judge};
+
+/// Returns the verdict, and what the database holds if that could be counted.
+pub(super) async fn compare(
+    host: &mut impl DataHost,
+    records: &Records,
+    restart: &mut Restart,
+    binary: Digest,
+) -> Result<(Verdict, Option<Reading>), Unknown> {
+    if restart.is_unchecked {
+        return Ok((Verdict::default(), None));
+    }
+    let counted = host.count(Sampling::Once).await;
+    let is_live = counted.is_ok();
+    let mut actual = match counted {
+        Ok(reading) => reading,
+        Err(why @ Unknown::LoginRefused) if release_broke_login(host, restart, binary) => {
+            return Err(why);
+        }
+        // A trial brings its own login.
+        Err(why) if why.is_login() => match read(host, restart, Files::Live, binary).await? {
+            Some(reading) => reading,
+            None if restart.origin.reading.is_none() || binary == restart.origin.binary => {
+                let findings = vec![Finding::NotCompared(why)];
+                let missing = Vec::new();
+                return Ok((Verdict { missing, findings }, None));
+            }
+            None => return Err(why),
+        },
+        Err(Unknown::NotCountable) if restart.origin.reading.is_none() => {
+            return Ok((Verdict::default(), None));
+        }
+        // The binary has none of the models.
+        Err(Unknown::NotCountable) => Reading::default(),
+        Err(why) => return Err(why),
+    };
+    read_origin(host, restart, binary).await?;
+    // The process that was counted may be a successor of the one that got the import.
+    if let Some(holder) = records
+        .carry
+        .holder
+        .as_ref()
+        .filter(|_| !records.carry.export.is_empty())
+    {
+        host.process().await?;
+        if host
+            .memory()
+            .await?
+            .run
+            .is_none_or(|run| run.id != holder.run.id)
+        {
+            return Err(Unknown::failed("the database has restarted again"));
+        }
+    }
+    // Read after the count, so that the fence covers it.
+    let fence = host.fence();
+    let layout = host.layout();
+    let mut expected = expected(records, restart, fence.as_ref(), &layout.restorable);
+    // A trial does not see what was imported into the live process.
+    if !is_live && records.carry.export.secrets > 0 {
+        for part in &mut expected {
+            part.reading = part.reading.only(|model| !layout.in_memory.contains(model));
+        }
+    }
+    let tolerance = tolerance(host, records, restart, binary);
+    let mut verdict = judge(&expected, &actual, &tolerance);
+    // Find out whether clients are still changing a model that has shrunk.
+    let is_doubtful = !tolerance.reports_possible_loss && !verdict.missing.is_empty();
+    if is_live && (is_doubtful || verdict.findings.iter().any(Finding::is_lost)) {
+        actual = host.count(Sampling::Settled).await?;
+        verdict = judge(&expected, &actual, &tolerance);
+    }
+    read_sources(host, restart, &mut expected, &verdict).await?;
+    Ok((judge(&expected, &actual, &tolerance), Some(actual)))
+}
+
+/// Whether a refused login worked before this update's stop, and no client can have changed it
+/// since (R14).
+fn release_broke_login(host: &mut impl DataHost, restart: &Restart, binary: Digest) -> bool {
+    let Restart { origin, task, .. } = restart;
+    let counted = origin.reading.as_ref().filter(|_| !origin.refused_login);
+    binary != origin.binary
+        && !task.is_rollback
+        && !task.is_irreversible
+        && counted.is_some_and(|(_, then)| is_unbroken(then.as_ref(), host.fence().as_ref()))
+}
+
+/// Finds out what going back would recover, for the stored models that have shrunk. The trial
+/// follows the live count, so that expiry cannot make it read more.
+async fn read_sources(
+    host: &mut impl DataHost,
+    restart: &Restart,
+    expected: &mut [Expected],
+    verdict: &Verdict,
+) -> Result<(), Unknown> {
+    let mut shrunk = models_of(&verdict.missing);
+    shrunk.extend(verdict.findings.iter().filter_map(|finding| match finding {
+        Finding::Lost(lost) => Some(lost.model.clone()),
+        _ => None,
+    }));
+    // Secrets are compared with their export.
+    let shrunk = &shrunk - &host.layout().in_memory;
+    for part in expected {
+        if let Some((copy, reader)) = &part.source
+            && shrunk
+                .iter()
+                .any(|model| part.reading.models.contains_key(model))
+        {
+            let trial = Trial::new(&Files::Copy(copy.clone()), &[*reader]);
+            let outcome = match run_trial(host, &restart.task, &trial).await {
+                // A killed helper must not turn expiry into missing data, which blames the release.
+                Err(why @ Unknown::Failed { .. })
+                    if verdict
+                        .missing
+                        .iter()
+                        .all(|loss| is_explained(loss, &part.reading, &part.reading)) =>
+                {
+                    return Err(why);
+                }
+                outcome => outcome.unwrap_or_default(),
+            };
+            part.control = outcome
+                .step(0)
+                .ok()
+                .map(|it| it.only(|model| shrunk.contains(model)));
+        }
+    }
+    Ok(())
+}
+
+/// Counts the origin's copy, if the origin itself could not be counted.
+async fn read_origin(
+    host: &mut impl DataHost,
+    restart: &mut Restart,
+    binary: Digest,
+) -> Result<(), Unknown> {
+    let (None, Some((copy, fence))) = (&restart.origin.reading, restart.origin.copy.clone()) else {
+        return Ok(());
+    };
+    // Only a binary that starts can be asked, and the origin may be one that no longer does.
+    for reader in [restart.origin.binary, binary] {
+        if let Some(reading) = read(host, restart, Files::Copy(copy.clone()), reader).await? {
+            restart.origin.reading = Some((reading, fence));
+            break;
+        }
+        // The new binary would only confirm its own losses.
+        let origin = &restart.origin;
+        if origin.refused_login && origin.binary != binary && !restart.task.policy.skip_rehearsal {
+            let detail = "the previous binary did not become healthy on its copy".to_owned();
+            return Err(Unknown::Failed { detail });
+        }
+    }
+    Ok(())
+}
+
+/// Returns what a binary reads from the files in a trial, or `None` if no such trial is possible.
+async fn read(
+    host: &mut impl DataHost,
+    restart: &Restart,
+    files: Files,
+    binary: Digest,
+) -> Result<Option<Reading>, Unknown> {
+    if host.layout().storage != Storage::Directory {
+        return Ok(None);
+    }
+    let trial = Trial::new(&files, &[binary]);
+    match host.trial(&restart.task, &trial).await {
+        Ok(mut outcome) => match outcome.torn.pop_first() {
+            Some(model) => Err(Unknown::Torn { model }),
+            None => Ok(outcome.step(0).ok().cloned()),
+        },
+        Err(why) if why.may_pass() && !is_waived(restart, &why) => Err(why),
+        Err(_) => Ok(None),
+    }
+}
+
+/// Whether `--skip-rehearsal` waives a trial that failed for this reason. The flag exists for hosts
+/// that are too small for one. It does not excuse a trial that was interrupted, or one whose space
+/// the update has checked.
+fn is_waived(restart: &Restart, why: &Unknown) -> bool {
+    let task = &restart.task;
+    let is_update = !task.is_rollback && task.target != restart.origin.binary;
+    task.policy.skip_rehearsal
+        && match why {
+            Unknown::NoMemory { .. } => true,
+            Unknown::NoRoom { .. } => !is_update || task.is_irreversible,
+            _ => false,
+        }
+}
+
+/// Returns what the database should hold: the restored models as their copies had them, and the
+/// others as the origin had them.
+fn expected(
+    records: &Records,
+    restart: &Restart,
+    fence: Option<&Fence>,
+    restorable: &BTreeSet<String>,
+) -> Vec<Expected> {
+    let basis_since = |then: &Option<Fence>| match is_unbroken(then.as_ref(), fence) {
+        true => Basis::Exact,
+        false => Basis::Drained,
+    };
+    let (mut parts, mut restored) = (Vec::new(), BTreeSet::new());
+    for restore in restart.restores.iter().rev() {
+        let Some(models) = &restore.models else {
+            continue;
+        };
+        parts.extend(restore.expected.iter().map(|reading| Expected {
+            reading: reading.only(|model| models.contains(model) && !restored.contains(model)),
+            basis: basis_since(&restart.start_fence),
+            source: Some((restore.copy.clone(), restart.task.target)),
+            control: None,
+        }));
+        restored.extend(models.iter().cloned());
+    }
+    // These files hold the models that name none.
+    let is_restored = |model: &str| {
+        restored.contains(model) || restored.contains(OTHER_FILES) && !restorable.contains(model)
+    };
+    let (reading, basis) = match (&restart.origin.reading, &records.last_reading) {
+        (Some((reading, then)), _) => (reading, basis_since(then)),
+        (None, Some(reading)) => (reading, Basis::Old),
+        (None, None) => return parts,
+    };
+    for is_suspect in [false, true] {
+        let is_selected =
+            |model: &str| !is_restored(model) && restart.suspect.contains(model) == is_suspect;
+        parts.push(Expected {
+            reading: reading.only(is_selected),
+            basis: match basis {
+                Basis::Drained if is_suspect => Basis::Exact,
+                basis => basis,
+            },
+            source: restart
+                .origin
+                .copy
+                .clone()
+                .map(|(copy, _)| (copy, restart.origin.binary)),
+            control: None,
+        });
+    }
+    parts
+}
+
+fn tolerance(
+    host: &impl DataHost,
+    records: &Records,
+    restart: &Restart,
+    binary: Digest,
+) -> Tolerance {
+    let layout = host.layout();
+    let mut unrecoverable = layout.in_memory;
+    if layout.storage == Storage::Memory {
+        unrecoverable.extend(layout.restorable);
+    }
+    if let Some((_, survivors)) = records.rehearsed.as_ref().filter(|it| it.0 == binary) {
+        unrecoverable.retain(|model| !survivors.contains(model));
+    }
+    if let Some((reading, _)) = &restart.origin.reading {
+        unrecoverable.extend(reading.unsaved.iter().cloned());
+    }
+    // A restored model must be complete. The consent covered only the changes since its copy.
+    let restores = restart.restores.iter();
+    let restored: BTreeSet<&String> = restores.flat_map(|it| it.models.iter().flatten()).collect();
+    let accepted = restart.task.policy.accept_loss.iter();
+    let is_restore = restart.task.is_rollback || restart.task.policy.restore_copy.is_some();
+    let accepted = accepted.filter(|model| !is_restore || !restored.contains(model));
+    Tolerance {
+        accepted: accepted.cloned().collect(),
+        accepted_earlier: restart.accepted.clone(),
+        unrecoverable,
+        reports_possible_loss: !restart.task.cannot_record_loss,
+    }
+}

@@ -1,0 +1,119 @@
+//! Names the situation that a node's data is in, which determines the files that can be trusted.
+
+use std::collections::BTreeSet;
+
+use super::copy::CopyId;
+use super::facts::Files;
+use super::host::Fence;
+use super::reading::Loss;
+use super::records::{Records, is_unbroken};
+use crate::base::digest::Digest;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Situation {
+    /// Only a verified binary has run on the live files. Ends with the next planned start.
+    Verified,
+    /// An unverified binary has run, and clients were shut out throughout. The live files may be
+    /// damaged, and hold nothing that `copy` lacks. Ends with the verification or the fence.
+    Fenced {
+        copy: CopyId,
+        /// Restoring the copy undoes a conversion that an earlier attempt made.
+        was_converted: bool,
+        /// What the target lost, if it is that binary.
+        lost_by_target: Vec<Loss>,
+    },
+    /// An unverified binary has run, and clients may have written to it. The live files lack
+    /// `missing`, and no copy is known to be current. Ends with the verification.
+    Exposed { missing: Vec<Loss> },
+}
+
+impl Situation {
+    /// `in_memory` are the models that the host carries from one process to the next.
+    pub fn of(
+        records: &Records,
+        fence: Option<&Fence>,
+        target: Digest,
+        in_memory: &BTreeSet<String>,
+    ) -> Self {
+        let Some(restart) = records.restart.as_ref().filter(|it| it.started.is_some()) else {
+            return Self::Verified;
+        };
+        let mut missing = restart.missing.clone();
+        // The next process gets what this one has refused to import.
+        missing.retain(|loss| !(records.carry.is_import_due && in_memory.contains(&loss.model)));
+        match &restart.origin.copy {
+            Some((copy, then)) if is_unbroken(then.as_ref(), fence) => {
+                let is_retry = restart.started == Some(target) && target != restart.origin.binary;
+                Self::Fenced {
+                    copy: copy.clone(),
+                    was_converted: records.has_converted(),
+                    lost_by_target: if is_retry { missing } else { Vec::new() },
+                }
+            }
+            _ => Self::Exposed { missing },
+        }
+    }
+
+    /// Returns the files that hold every acknowledged write.
+    pub fn files(&self) -> Files {
+        match self {
+            Self::Fenced { copy, .. } => Files::Copy(copy.clone()),
+            Self::Verified | Self::Exposed { .. } => Files::Live,
+        }
+    }
+
+    /// Returns what those files are known to lack.
+    pub fn missing(&self) -> Vec<Loss> {
+        match self {
+            Self::Exposed { missing } => missing.clone(),
+            Self::Verified | Self::Fenced { .. } => Vec::new(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::reading::Amount;
+    use crate::data::records::{Origin, Restart};
+    use crate::data::task::DataTask;
+
+    #[test]
+    fn copy_is_current_only_behind_an_unbroken_fence() {
+        let [old, new] = ["old", "new"].map(|name| Digest::of(name.as_bytes()));
+        let fence = |name: &str| (!name.is_empty()).then(|| Fence(name.to_owned()));
+        let lost = || vec![Loss::new("keys", Amount::Uncounted)];
+        let exposed = || Situation::Exposed { missing: lost() };
+        let fenced = |lost_by_target| Situation::Fenced {
+            copy: CopyId::numbered(1),
+            was_converted: false,
+            lost_by_target,
+        };
+        for (started, fence_of_copy, fence_now, target, expected) in [
+            (None, Some("a"), "a", new, Situation::Verified),
+            (Some(new), Some("a"), "a", old, fenced(Vec::new())),
+            (Some(new), Some("a"), "a", new, fenced(lost())),
+            (Some(old), Some("a"), "a", old, fenced(Vec::new())),
+            (Some(new), Some("a"), "b", old, exposed()),
+            (Some(new), Some("a"), "", old, exposed()),
+            (Some(new), Some(""), "", old, exposed()),
+            (Some(new), None, "a", old, exposed()),
+        ] {
+            let origin = Origin {
+                copy: fence_of_copy.map(|name| (CopyId::numbered(1), fence(name))),
+                ..Origin::uncounted(old)
+            };
+            let records = Records {
+                restart: Some(Restart {
+                    started,
+                    missing: lost(),
+                    ..Restart::new(origin, DataTask::recovery(new))
+                }),
+                ..Records::default()
+            };
+            let now = fence(fence_now);
+            let actual = Situation::of(&records, now.as_ref(), target, &BTreeSet::new());
+            assert_eq!(actual, expected, "{fence_of_copy:?}, then {fence_now:?}");
+        }
+    }
+}

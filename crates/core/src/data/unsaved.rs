@@ -1,0 +1,78 @@
+//! Finds the records that the live process holds and its files do not give back (R11). Any restart
+//! loses them, whichever binary follows.
+
+use super::facts::{Facts, Question, Stop};
+use super::reading::{Amount, Loss, Reading};
+use super::reasons::Hold;
+use super::situation::Situation;
+use super::unknown::Unknown;
+
+/// Returns the live records that neither trial has found in the files. The first is the target's.
+/// `is_settled` selects the models that need no such check.
+pub(super) fn find(
+    facts: &Facts,
+    trials: [&Reading; 2],
+    is_settled: impl Fn(&str) -> bool,
+) -> Result<Vec<Loss>, Stop> {
+    let Some(live) = facts.counted() else {
+        return Ok(Vec::new());
+    };
+    let mut held = live.only(|model| {
+        !(is_settled(model)
+            || live.is_approximate(model)
+            || live.unsaved.contains(model)
+            || facts.layout.in_memory.contains(model)
+            || facts.task.policy.accepts(model))
+    });
+    for trial in trials {
+        held.retain(|model, item, count| count > trial.count(model, item).unwrap_or(0));
+    }
+    if held.models.is_empty() || facts.situation != Situation::Verified {
+        return Ok(Vec::new());
+    }
+    let result = match facts.layout.saves_regularly {
+        true => confirm(facts, held, trials[0]),
+        false => check_visible(facts, &held, trials[0]).map(|()| Vec::new()),
+    };
+    match result {
+        // An inconclusive check never blocks an automatic rollback.
+        Err(Stop::Hold(_)) if facts.task.policy.recovery => Ok(Vec::new()),
+        result => result,
+    }
+}
+
+/// Returns the part of a shortfall that outlasts a save.
+fn confirm(facts: &Facts, mut held: Reading, target: &Reading) -> Result<Vec<Loss>, Stop> {
+    // Clients explain a count that changes, but not a table that the files lack altogether.
+    let keep_steady = |held: &mut Reading, later: &Reading| {
+        held.retain(|model, item, count| match target.count(model, item) {
+            Some(_) => later.count(model, item) == Some(count) && !later.is_changing(model, item),
+            None => later.count(model, item) > Some(0),
+        });
+    };
+    keep_steady(&mut held, facts.recount()?);
+    match &facts.answers.after_save {
+        _ if held.models.is_empty() => {}
+        None => return Err(Stop::Ask(Question::AfterSave)),
+        Some(Ok(later)) => keep_steady(&mut held, later),
+        Some(Err(why)) => return Err(Hold::Failed(why.clone()).into()),
+    }
+    let mut losses = held.losses(target);
+    for loss in &mut losses {
+        if let Amount::Records { is_unsaved, .. } = &mut loss.amount {
+            *is_unsaved = true;
+        }
+    }
+    Ok(losses)
+}
+
+/// Handles a database that may save only when it stops, so that a shortfall is no loss. Fails if the
+/// trial found no trace of a model, because it then says nothing about the real data.
+fn check_visible(facts: &Facts, held: &Reading, target: &Reading) -> Result<(), Stop> {
+    for Loss { model, .. } in target.damage_since(held) {
+        if held.has_records(&model) && facts.recount()?.has_records(&model) {
+            return Err(Hold::NotRehearsed(Unknown::Blind { model }).into());
+        }
+    }
+    Ok(())
+}
