@@ -188,6 +188,7 @@ impl HostEffects for ModelHost {
             waited_ms: 0,
             reports_healthy: inner.passes_health_check,
             has_response: false,
+            is_access_refused: false,
             process_error: inner
                 .wrong_port
                 .then(|| "its process listens on port 1".to_owned()),

@@ -101,6 +101,7 @@ impl HostEffects for ModelEffects {
                 waited_ms: 0,
                 reports_healthy: database.healthy,
                 has_response: false,
+                is_access_refused: false,
                 process_error: None,
                 database,
                 process,

@@ -87,6 +87,7 @@ fn inputs(ledger: &Ledger, uptime_ms: u64) -> Vec<Input> {
         waited_ms: 0,
         reports_healthy: healthy,
         has_response: false,
+        is_access_refused: false,
         process_error: None,
         process: ledger.expected.process,
         detail: None,

@@ -326,6 +326,14 @@ fn database_down_wait(
         .as_deref()
         .unwrap_or("no response");
     let mut wait = wait_reasons::database_down(&node.name, why);
+    // No plan can repair the daemon's own settings.
+    if sample.is_health_unknown && sample.ready {
+        wait.detail = format!(
+            "the health of the database on {} is unknown, and the node stays in rotation: {why}",
+            node.name
+        );
+        return wait;
+    }
     wait.for_ms = host.unhealthy_for.map(|unhealthy_for| unhealthy_for.0);
     let is_installed = |release: &Release| node.database.installed == Some(release.sha256);
     if no_return::passed(state).any(is_installed) && state.active_plan().is_none() {

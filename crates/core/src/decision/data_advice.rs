@@ -14,7 +14,7 @@ use super::wait::{Help, Wait, WaitKind};
 use super::{degraded, paused};
 use crate::base::ids::NodeName;
 use crate::base::text::format_names;
-use crate::data::status::DataStatus;
+use crate::data::status::{DataStatus, LossCause};
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Sample};
 use crate::plans::data_policy::is_model_name;
@@ -58,6 +58,13 @@ pub(super) fn lost_wait(node: &Node) -> Option<Wait> {
         "enter the lost secrets again, then"
     } else if node.losses.iter().any(|loss| loss.model == "vault") {
         "enter the lost secrets again and review the other losses, then"
+    } else if node
+        .losses
+        .iter()
+        .all(|loss| loss.cause == LossCause::Restart)
+    {
+        // The previous binary does not read them from the files either (R12).
+        "a rollback does not recover these records; write them again, then"
     } else {
         "after you have reviewed the loss"
     };

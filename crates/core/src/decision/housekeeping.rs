@@ -15,7 +15,7 @@ use crate::base::shared::sorted_lookup;
 use crate::decision::{no_return, quorum, recovery};
 use crate::fleet::intent::{Goal, PermitKind};
 use crate::fleet::node::Node;
-use crate::fleet::view::{ClusterView, Host, Sample};
+use crate::fleet::view::{ClusterView, Host};
 use crate::plans::plan::{Plan, Status};
 use crate::plans::progress::{self, Progress, Step};
 use crate::plans::strategy::Strategy;
@@ -118,7 +118,7 @@ fn fail_if_unhealthy(
     let grace = plan.strategy.deadlines.health_grace;
     let unhealthy_duration = match host.fresh_sample() {
         None => None,
-        Some(_) => host.unhealthy_for,
+        Some(sample) => host.unhealthy_for.filter(|_| !sample.is_health_unknown),
     };
     let unhealthy_duration = unhealthy_duration.filter(|duration| *duration > grace)?;
     let is_updated = progress.status == progress::Status::Updated && !plan.rolls_back(&node.name);
@@ -133,35 +133,7 @@ fn fail_if_unhealthy(
         "unhealthy for {} after it was updated",
         format_duration(unhealthy_duration.0)
     );
-    let sample = host.fresh_sample()?;
-    Some(fail_on_sample(
-        plan,
-        node,
-        sample,
-        Class::HealthGateFailed,
-        detail,
-    ))
-}
-
-/// Fails a node, but does not blame the release for a health check that could not be run.
-/// `HealthGateFailed` would quarantine the release.
-fn fail_on_sample(
-    plan: &Plan,
-    node: &Node,
-    sample: &Sample,
-    class: Class,
-    detail: String,
-) -> Command {
-    if class == Class::HealthGateFailed && sample.is_health_unknown {
-        let cause = sample
-            .remarks
-            .unhealthy_reason
-            .as_deref()
-            .unwrap_or("no reason was given");
-        let detail = format!("{detail}; the database's health is unknown: {cause}");
-        return fail(plan, node, Class::RejoinFailed, detail);
-    }
-    fail(plan, node, class, detail)
+    Some(fail(plan, node, Class::HealthGateFailed, detail))
 }
 
 /// Fails a node that is waiting to stage a release if its database responds but its host cannot
@@ -197,6 +169,9 @@ fn fail_if_past_no_return(view: &ClusterView, plan: &Plan, node: &Node) -> Optio
 
 /// Fails a node whose host is reachable but has not finished a step well after the host's own
 /// deadline for it.
+///
+/// A working host reports a bad release before then. The delay therefore shows trouble with the
+/// daemon or the network, and its class never quarantines the release (R14).
 fn fail_if_overdue(
     state: &State,
     plan: &Plan,
@@ -229,12 +204,16 @@ fn fail_if_overdue(
         ),
         progress::Status::Updating { step } | progress::Status::RollingBack { step } => {
             let (name, deadline, class) = step_limits(&plan.strategy, *step);
+            let deadlines = &plan.strategy.deadlines;
+            let verifying_max = match plan.data {
+                Some(_) => deadlines.checked_verifying_max(),
+                None => deadlines.verify,
+            };
             let extra_ms = match step {
+                Some(Step::Verifying) => verifying_max.0.saturating_sub(deadline.0),
                 // In a hard fork (an update that restarts all nodes together), none can rejoin
                 // until the last one is verified.
-                Some(Step::Rejoining) if plan.strategy.hard_fork => {
-                    plan.strategy.deadlines.verify.0
-                }
+                Some(Step::Rejoining) if plan.strategy.hard_fork => verifying_max.0,
                 _ => data_transfer_ms(plan, node, *step),
             };
             (name, Millis(deadline.0.saturating_add(extra_ms)), class)
@@ -244,8 +223,11 @@ fn fail_if_overdue(
     let elapsed_ms = state.run_ms().saturating_sub(progress.since_run_ms);
     let allowed_ms = deadline.0.saturating_add(RECONNECT_GRACE.0);
     (elapsed_ms > allowed_ms).then(|| {
-        let detail = format!("{step} took longer than {}", format_duration(allowed_ms));
-        fail_on_sample(plan, node, sample, class, detail)
+        let mut detail = format!("{step} took longer than {}", format_duration(allowed_ms));
+        if let Some(reason) = &sample.remarks.unhealthy_reason {
+            detail += &format!("; {reason}");
+        }
+        fail(plan, node, class, detail)
     })
 }
 
@@ -371,15 +353,15 @@ fn step_limits(strategy: &Strategy, step: Option<Step>) -> (&'static str, Millis
                     .stop
                     .0
                     .saturating_add(deadlines.start.0.saturating_mul(starts)),
-                Class::LauncherActivationFailed,
+                Class::ApplyFailed,
             )
         }
-        Step::Verifying => (deadlines.verify.0, Class::HealthGateFailed),
+        Step::Verifying => (deadlines.verify.0, Class::RejoinFailed),
         Step::Rejoining => (
             deadlines.rejoin.0.saturating_add(deadlines.ready_settle.0),
             Class::RejoinFailed,
         ),
-        Step::Soaking => (deadlines.soaking_max().0, Class::HealthGateFailed),
+        Step::Soaking => (deadlines.soaking_max().0, Class::RejoinFailed),
     };
     (step.name(), Millis(ms), class)
 }

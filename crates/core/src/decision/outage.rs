@@ -18,7 +18,9 @@ pub fn wait(state: &State, view: &ClusterView) -> Option<Wait> {
     let may_be_serving = |node: &Node| {
         let host = view.hosts.get(&node.name);
         host.is_none_or(|host| match host.fresh_sample() {
-            Some(sample) => sample.healthy && sample.ready && !sample.drained,
+            Some(sample) => {
+                (sample.healthy || sample.is_health_unknown) && sample.ready && !sample.drained
+            }
             // A node with a slot was taken out of rotation, even if its database responds.
             None => node.slot.is_none() && host.probe_result != Some(false),
         })

@@ -88,7 +88,9 @@ fn down_databases(state: &State, view: &ClusterView) -> Vec<(NodeName, Millis)> 
 fn down_for(host: &Host) -> Option<Millis> {
     if let Some(sample) = host.fresh_sample() {
         // An alarm fails the health check of a database that still has its quorum.
-        return host.unhealthy_for.filter(|_| !sample.is_caught_up());
+        return host
+            .unhealthy_for
+            .filter(|_| !sample.is_caught_up() && !sample.is_health_unknown);
     }
     // A successful probe restarts the count.
     let downtime = host

@@ -121,6 +121,7 @@ impl Simulation {
             waited_ms: 0,
             reports_healthy: is_healthy,
             has_response: false,
+            is_access_refused: false,
             process_error: None,
             process: host.model.identity(),
             database,

@@ -34,7 +34,7 @@ use crate::plans::data_policy::{DataPolicy, RehearsalReview};
 use crate::plans::progress::Step;
 
 const RETRY_PAUSE: Millis = Millis(500);
-/// How often a rehearsal, or the protection of a healthy database, is tried if its failure may pass.
+/// How often a rehearsal or a `Protect` is tried if its failure may pass.
 const ATTEMPTS_MAX: u32 = 3;
 
 /// An effect that belongs to the data checks.
@@ -121,7 +121,10 @@ impl From<Hold> for Failure {
             Hold::NotVerified(_) | Hold::NotConverted { .. } => FailureKind::Transient,
             _ => FailureKind::Permanent,
         };
-        Self::new(kind, hold.to_string())
+        Self {
+            is_own: !matches!(hold, Hold::Missing(_)),
+            ..Self::new(kind, hold.to_string())
+        }
     }
 }
 
@@ -186,11 +189,8 @@ pub(super) fn retry_protection(context: &mut StepContext, work: &Work) -> Option
     let probe = context.memory.probe.as_ref();
     let could_serve =
         probe.is_some_and(|probe| probe.database.healthy) && context.ledger.missing_data.is_none();
-    let has_time = if could_serve {
-        work.failed_attempts < ATTEMPTS_MAX
-    } else {
-        context.elapsed(work.since_ms) < work.intent.deadlines.verify.0
-    };
+    let has_time = work.failed_attempts < ATTEMPTS_MAX
+        || !could_serve && context.elapsed(work.since_ms) < work.intent.deadlines.verify.0;
     let may_pass = matches!(failure.kind, FailureKind::Transient | FailureKind::DiskFull);
     (context.ledger.is_unverified && may_pass && has_time).then(|| retry(context))
 }
@@ -229,17 +229,19 @@ pub(super) fn verify_data(context: &mut StepContext, work: &Work) -> Option<Flow
     let Some(failure) = &work.failure else {
         return Some(context.run_for_work(Effect::Data(effect)));
     };
-    // Missing data fails the node at once. Any other failure is retried until the deadline.
+    // Missing data fails the node at once. Any other failure is retried until the deadline, and at
+    // least once, because a single attempt can outlast that.
     let deadlines = &work.intent.deadlines;
-    let (class, limit_ms) = match (effect, failure.kind) {
-        (DataEffect::Compare, FailureKind::Permanent) => (Class::HealthGateFailed, 0),
-        (DataEffect::Compare, _) => (Class::RejoinFailed, deadlines.verify.0),
+    let is_late = |limit_ms| work.failed_attempts > 1 && context.elapsed(work.since_ms) >= limit_ms;
+    let (class, is_final) = match (effect, failure.kind) {
+        (DataEffect::Compare, FailureKind::Permanent) => (Class::HealthGateFailed, true),
+        (DataEffect::Compare, _) => (Class::RejoinFailed, is_late(deadlines.verify.0)),
         _ => (
             Class::RejoinFailed,
-            deadlines.verify.0.saturating_add(deadlines.backup.0),
+            is_late(deadlines.verify.0.saturating_add(deadlines.backup.0)),
         ),
     };
-    Some(if context.elapsed(work.since_ms) >= limit_ms {
+    Some(if is_final {
         work::fail_with_effect_error(context, Step::Verifying, class, failure)
     } else {
         retry(context)

@@ -62,8 +62,8 @@ pub(super) fn fail_if_unhealthy(
     unhealthy.then(|| fail_health_check(context, step, probe, detail))
 }
 
-/// Fails the work because the database is unhealthy. If the cause lies outside this host, the class
-/// is `RejoinFailed`, which does not quarantine the release.
+/// Fails the work because the database is unhealthy. If the cause may lie outside the release, the
+/// class is `RejoinFailed`, which does not quarantine the release.
 pub(super) fn fail_health_check(
     context: &mut StepContext,
     step: Step,
@@ -81,7 +81,9 @@ pub(super) fn fail_health_check(
     let awaits_others = replication.is_some()
         && spread != Spread::Local
         && context.work().is_some_and(Work::is_rollback);
-    let cause = if spread.is_cluster_wide(is_caught_up) || awaits_others {
+    let cause = if probe.is_access_refused {
+        Some("the daemon's settings may be the cause")
+    } else if spread.is_cluster_wide(is_caught_up) || awaits_others {
         Some("most other nodes are unhealthy too")
     } else {
         (replication.is_some() && probes::is_isolated(context))

@@ -130,13 +130,17 @@ pub struct HealthProbe {
     pub waited_ms: u64,
     pub database: Database,
     /// The database reports itself healthy, whether or not its process was found. Readiness follows
-    /// this field.
+    /// this field, so it is also set with `is_access_refused`.
     #[serde(default)]
     #[serde(rename = "answers")]
     pub reports_healthy: bool,
     /// The database responded, if only with an error.
     #[serde(default)]
     pub has_response: bool,
+    /// The database responded, but the daemon's login or trust settings kept the probe from reading
+    /// its health (R14). `detail` names the file.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_access_refused: bool,
     /// Why the process could not be inspected or does not match the configuration. If set, only
     /// `reports_healthy` is meaningful, and the agent does not act on the database.
     #[serde(default)]
@@ -228,6 +232,9 @@ pub enum EffectOutput {
 pub struct Failure {
     pub kind: FailureKind,
     pub detail: String,
+    /// The daemon, its helper or its supervisor failed, which says nothing about the release (R14).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_own: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -288,6 +295,7 @@ impl Failure {
         Self {
             kind,
             detail: detail.into(),
+            is_own: false,
         }
     }
 }

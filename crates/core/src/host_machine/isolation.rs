@@ -85,7 +85,9 @@ fn keeps_out_of_rotation(context: &StepContext, work: &Work) -> bool {
 /// failed, because the node then holds a slot, and never if it replicates: the partition that isolates
 /// the host also makes such a database unhealthy.
 pub(super) fn may_stop(context: &StepContext, probe: &HealthProbe) -> bool {
-    let has_failed_alone = failed_after_commit_point(context) && probe.replication.is_none();
+    let has_failed_alone = failed_after_commit_point(context)
+        && probe.replication.is_none()
+        && !probes::serves_unobserved(context, probe);
     !probe.responds() || (has_failed_alone && !probe.database.healthy)
 }
 

@@ -19,6 +19,8 @@ use crate::plans::progress::Step;
 /// The default probe interval. It fits four probes into `PROBE_AGE_MAX`, so a disruptive step
 /// rarely waits for one.
 const PROBE_INTERVAL: Millis = Millis(250);
+/// The shortest interval between probes of a database that is starting.
+const STARTUP_PROBE_INTERVAL: Millis = Millis(20);
 const PROBE_TIMEOUT: Millis = Millis(2_000);
 /// Two crashes within this time are a crash loop, which ends when the database stays up this long.
 const CRASH_LOOP_WINDOW: Millis = Millis(60_000);
@@ -151,9 +153,25 @@ impl Host {
             .is_some_and(|step| step >= Step::Verifying);
         let timeout = deadlines.map_or(PROBE_TIMEOUT, |deadlines| deadlines.health_timeout);
         match deadlines.filter(|_| verifying) {
-            Some(deadlines) => (deadlines.health_interval, timeout),
+            Some(deadlines) => {
+                let interval = deadlines.health_interval;
+                (
+                    self.startup_probe_interval()
+                        .map_or(interval, |it| it.min(interval)),
+                    timeout,
+                )
+            }
             None => (PROBE_INTERVAL, timeout),
         }
+    }
+
+    /// Returns the interval while the new process does not respond yet. It grows, so that waiting for
+    /// the next probe adds about a tenth to the time of the start.
+    fn startup_probe_interval(&self) -> Option<Millis> {
+        let (work, probe) = (self.ledger.work.as_ref()?, self.memory.probe.as_ref()?);
+        let interval = Millis(probe.at_ms.saturating_sub(work.since_ms) / 10);
+        (work.phase == Phase::At(Step::Verifying) && !probe.responds())
+            .then(|| interval.max(STARTUP_PROBE_INTERVAL))
     }
 
     /// Returns the next time after `now_ms` at which a timed wait ends, if there is one.

@@ -118,10 +118,16 @@ pub(super) fn cancel_if_superseded(context: &mut StepContext) {
     let Some(in_flight) = &context.ledger.in_flight else {
         return;
     };
-    let is_cancellable = matches!(
-        in_flight.effect,
-        Effect::Stage { .. } | Effect::WaitDrained { .. } | Effect::Data(DataEffect::Rehearse(_))
-    );
+    let is_cancellable = match in_flight.effect {
+        Effect::Stage { .. }
+        | Effect::WaitDrained { .. }
+        | Effect::Data(DataEffect::Rehearse(_)) => true,
+        // A comparison that never ends would block the rollback for which the leader has failed it.
+        Effect::Data(DataEffect::Compare) => context.work().is_some_and(|work| {
+            context.elapsed(work.since_ms) >= work.intent.deadlines.checked_verifying_max().0
+        }),
+        _ => false,
+    };
     let id = in_flight.id;
     if !is_cancellable
         || in_flight.owner != EffectOwner::Work

@@ -52,6 +52,9 @@ fn update_health_counters(context: &mut StepContext, probe: &HealthProbe) {
     let is_good = expected_binary
         .as_ref()
         .map_or(probe.database.healthy, |target| probe.serves(target));
+    if probe.is_access_refused {
+        return reset_health_counters(context);
+    }
     let memory = &mut *context.memory;
     if is_good {
         memory.good_probes = memory.good_probes.saturating_add(1);
@@ -290,6 +293,11 @@ pub(super) fn recent_probe(context: &mut StepContext) -> Option<HealthProbe> {
     recent
 }
 
+/// Whether the node is in rotation, and only the daemon's own settings keep it from being probed.
+pub(super) const fn serves_unobserved(context: &StepContext, probe: &HealthProbe) -> bool {
+    probe.is_access_refused && context.ledger.ready
+}
+
 /// Whether this host has seen the cluster commit a Raft entry since this daemon started.
 pub(super) fn has_contact_since_start(context: &StepContext) -> bool {
     context.memory.contact_ms > Some(context.memory.started_ms)
@@ -341,6 +349,7 @@ impl HealthProbe {
         let reason = self.detail.as_deref().unwrap_or("no reason was given");
         match &self.database {
             _ if self.is_down() => format!("the database is not running ({reason})"),
+            _ if self.is_access_refused => format!("the database's health is unknown ({reason})"),
             observed if observed.healthy => {
                 let version = observed.version.as_deref().unwrap_or("none");
                 format!("the database is healthy with version {version}")

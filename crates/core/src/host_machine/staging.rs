@@ -11,7 +11,7 @@ use super::context::{Flow, StepContext};
 use super::input::{Failure, FailureKind, HealthProbe};
 use super::ledger::Work;
 use super::part::StagingPart;
-use super::{data_checks, fallback, reports, revert, work};
+use super::{data_checks, fallback, probes, reports, revert, work};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::failure::Class;
@@ -79,6 +79,14 @@ fn preflight(
     if probe.at_ms < work.since_ms {
         context.request_probe();
         return Flow::Wait;
+    }
+    if probes::serves_unobserved(context, probe) {
+        return work::fail(
+            context,
+            Step::Staging,
+            Class::StagingFailed,
+            probe.describe(),
+        );
     }
     let observed = &probe.database;
     // Wait a limited time for the installed binary's digest.

@@ -40,8 +40,7 @@ const UNDRAIN_RETRY_INTERVAL: Millis = Millis(1_000);
 const CHECK_RETRY_INTERVAL: Millis = Millis(2_000);
 const CHECK_TIMEOUT: Millis = Millis(10_000);
 
-/// Waits for enough consecutive healthy probes at the expected version, then runs the data
-/// checks.
+/// Waits for enough consecutive healthy probes at the expected version, and runs the data checks.
 pub(super) fn drive_verifying(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
     let deadlines = &work.intent.deadlines;
     // Require at least one, because zero would disable verification.
@@ -60,6 +59,14 @@ pub(super) fn drive_verifying(context: &mut StepContext, work: &Work, probe: &He
             context.set_ready(true);
         }
         return work::enter(context, Step::Rejoining);
+    }
+    // The comparison fills the wait for the last probe. It starts no earlier, because once it has
+    // passed, a rollback no longer restores the whole copy.
+    if context.memory.good_probes >= (required_probes - 1).max(1)
+        && data_checks::is_comparison_due(context)
+        && let Some(flow) = data_checks::verify_data(context, work)
+    {
+        return flow;
     }
     // Not verified yet. Fail early on repeated crashes or on a consistently wrong version.
     if count_crashes(context, work, probe) >= CRASHES_MAX {
@@ -83,11 +90,14 @@ pub(super) fn drive_verifying(context: &mut StepContext, work: &Work, probe: &He
         };
         return work::fail(context, Step::Verifying, Class::VersionMismatch, detail);
     }
-    if context.elapsed(work.since_ms) < deadlines.verify.0 {
+    // The timeout starts again after each data check, whose time and load are not the release's
+    // fault (R14). `verify_data` limits their repetition.
+    let own_ms = context.memory.changed_ms.saturating_sub(work.since_ms);
+    let timeout = Millis(deadlines.verify.0.saturating_add(own_ms));
+    if context.elapsed(work.since_ms) < timeout.0 {
         return Flow::Wait;
     }
-    if let Some(flow) = await_recent_probe(context, work, Step::Verifying, probe, deadlines.verify)
-    {
+    if let Some(flow) = await_recent_probe(context, work, Step::Verifying, probe, timeout) {
         return flow;
     }
     // Do not time out in the middle of a run of healthy probes.
@@ -97,7 +107,7 @@ pub(super) fn drive_verifying(context: &mut StepContext, work: &Work, probe: &He
     let detail = format!(
         "{}, {} after it started",
         probe.describe(),
-        format_duration(deadlines.verify.0)
+        format_duration(timeout.0)
     );
     if context.memory.wrong_versions > 0 {
         return work::fail(context, Step::Verifying, Class::VersionMismatch, detail);

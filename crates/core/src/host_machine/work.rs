@@ -66,7 +66,10 @@ fn drive_accepted(context: &mut StepContext, work: &Work, probe: &HealthProbe) -
         Goal::Rollback { .. } if is_active || probe.is_down() => request_drain(context, work),
         // The node holds a slot from an earlier plan. Only a result frees it, or lets the next plan
         // take it over.
-        _ if context.ledger.missing_data.is_some() || is_still_assigned_staging(context) => {
+        _ if context.ledger.missing_data.is_some()
+            || is_still_assigned_staging(context)
+            || serves_with_open_permit(context, probe) =>
+        {
             let detail = "the plan ended before this host began its work".to_owned();
             fail(context, Step::Staging, Class::StagingFailed, detail)
         }
@@ -75,6 +78,17 @@ fn drive_accepted(context: &mut StepContext, work: &Work, probe: &HealthProbe) -
             revert::clean_up(context, probe)
         }
     }
+}
+
+/// Whether the node is back in rotation while the restart permit of superseded work is still open.
+/// The leader cannot revert such a node.
+fn serves_with_open_permit(context: &StepContext, probe: &HealthProbe) -> bool {
+    let applied = context.memory.applied.iter();
+    let mut permits = applied.flat_map(|it| &it.open_permits);
+    context.ledger.ready
+        && probe.database.healthy
+        && !probe.database.drained
+        && permits.any(|permit| permit.kind == PermitKind::Restart)
 }
 
 /// Whether the cluster still assigns staging work. A plan that ends withdraws that work, except from
@@ -98,6 +112,15 @@ fn request_drain(context: &mut StepContext, work: &Work) -> Flow {
     };
     if let Some(answer) = answer_if_satisfied(context, &work.intent, &probe) {
         return revert::revert_and_answer(context, answer);
+    }
+    // The next process could not be verified either, so the node would not return to rotation.
+    if work.intent.goal != Goal::Drain && probes::serves_unobserved(context, &probe) {
+        return fail(
+            context,
+            Step::Draining,
+            Class::DrainFailed,
+            probe.describe(),
+        );
     }
     if let Goal::Rollback { target, .. } = &work.intent.goal
         && data_loss::rollback_loses_writes(context, target.digest)
@@ -269,16 +292,21 @@ fn add_log_hint(context: &StepContext, class: Class, detail: String) -> String {
 }
 
 /// Fails the work because an effect failed. A full disk overrides `class`, because it is the
-/// more useful diagnosis.
+/// more useful diagnosis. The daemon's own failure never has a class that quarantines the release.
 pub(super) fn fail_with_effect_error(
     context: &mut StepContext,
     step: Step,
     class: Class,
     failure: &Failure,
 ) -> Flow {
-    let class = match failure.kind {
-        FailureKind::DiskFull => Class::DiskFull,
-        _ => class,
+    // A failed rollback quarantines nothing, and `fallback` depends on its class.
+    let spares_release = failure.is_own && !context.work().is_some_and(Work::is_rollback);
+    let class = match class {
+        _ if failure.kind == FailureKind::DiskFull => Class::DiskFull,
+        Class::HealthGateFailed | Class::LauncherActivationFailed if spares_release => {
+            Class::ApplyFailed
+        }
+        class => class,
     };
     fail(context, step, class, failure.detail.clone())
 }

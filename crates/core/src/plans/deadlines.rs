@@ -101,6 +101,17 @@ impl Deadlines {
         )
     }
 
+    /// Returns the upper limit on the verify step of a plan with data checks. The database has
+    /// `verify` to become healthy, both before and after the checks, and the checks have `backup`.
+    pub const fn checked_verifying_max(&self) -> Millis {
+        Millis(
+            self.verify
+                .0
+                .saturating_mul(2)
+                .saturating_add(self.backup.0),
+        )
+    }
+
     /// Describes each field that differs in `new`, such as `verify 2m → 10m`.
     pub fn changes(&self, new: &Self) -> Vec<String> {
         // Serializing plain data cannot fail.

@@ -43,7 +43,13 @@ pub(crate) fn process_failure(error: process::Error) -> Failure {
         | process::Error::NoSupervisor { .. }
         | process::Error::StartFailed { .. } => FailureKind::Transient,
     };
-    Failure::new(kind, with_source(&error))
+    Failure {
+        is_own: matches!(
+            error,
+            process::Error::Io(_) | process::Error::NoSupervisor { .. }
+        ),
+        ..Failure::new(kind, with_source(&error))
+    }
 }
 
 pub(crate) fn adapter_failure(error: adapter::Error) -> Failure {

@@ -155,6 +155,26 @@ fn loss_needs_an_operator_beside_a_plan_and_other_waits() {
 }
 
 #[test]
+fn final_loss_of_stored_records_leaves_the_plan_resumable() {
+    let mut fixture = cluster(3, PAUSED);
+    fixture.plan().detail = Some("data_lost (n2)".to_owned());
+    fixture.mark_updated([2]);
+    set_running(&mut fixture, 2, "new");
+    fixture.node(2).losses = vec![LostData {
+        model: "graph".to_owned(),
+        records: Some(4),
+        cause: LossCause::Restart,
+    }];
+    let lost = wait(&fixture, "data_lost");
+    assert_eq!(commands(&lost), ["node acknowledge-loss n2"]);
+    assert!(lost.help[0].when.contains("a rollback does not recover"));
+    assert_eq!(
+        commands(&wait(&fixture, "paused")),
+        ["plan resume p-1", "rollback p-1"]
+    );
+}
+
+#[test]
 fn missing_data_is_restored_by_a_rollback_or_accepted_by_a_restart() {
     for (nodes, flag) in [(3, ""), (1, " --allow-downtime")] {
         let mut fixture = cluster(nodes, PAUSED);

@@ -129,12 +129,12 @@ fn step_fails_after_deadline_plus_reconnect_grace() {
             updating(Some(Step::Restarting)),
             // stop + three attempts at start
             7_100_000,
-            Class::LauncherActivationFailed,
+            Class::ApplyFailed,
         ),
         (
             updating(Some(Step::Verifying)),
             3_000_000,
-            Class::HealthGateFailed,
+            Class::RejoinFailed,
         ),
         (
             updating(Some(Step::Rejoining)),
@@ -146,7 +146,7 @@ fn step_fails_after_deadline_plus_reconnect_grace() {
             updating(Some(Step::Soaking)),
             // `Deadlines::soaking_max`
             100_000_010,
-            Class::HealthGateFailed,
+            Class::RejoinFailed,
         ),
         (
             rolling_back(Some(Step::Flushing)),
@@ -202,22 +202,36 @@ fn restart_permit(fixture: &Fixture) -> Permit {
     }
 }
 
-/// `HealthGateFailed` would quarantine the release.
 #[test]
-fn unknown_health_does_not_blame_the_release() {
-    let overdue = [Step::Verifying, Step::Soaking].map(|step| {
-        let mut fixture = with_status(Status::Updating { step: Some(step) });
-        set_elapsed(&mut fixture, u64::from(u32::MAX));
-        fixture
-    });
-    let mut updated = Fixture::with_nodes(3);
-    let grace = updated.plan().strategy.deadlines.health_grace;
-    updated.set_unhealthy(2, grace.0 + 1);
-    updated.mark_updated([2]);
-    for mut fixture in overdue.into_iter().chain([updated]) {
-        fixture.set_health_unknown(2);
-        let expected = Some(("n2".to_owned(), Class::RejoinFailed));
-        assert_eq!(failed_node(&fixture), expected);
+fn unknown_health_fails_no_updated_node_and_loses_no_quorum() {
+    for numbers in [&[2][..], &[2, 3]] {
+        let mut fixture = Fixture::with_nodes(3);
+        for &number in numbers {
+            fixture.set_unhealthy(number, 600_000);
+        }
+        fixture.mark_updated(numbers.iter().copied());
+        assert_ne!(fixture.decide().proposal, None);
+        for &number in numbers {
+            fixture.set_health_unknown(number);
+        }
+        assert_eq!(fixture.decide().proposal, None);
+    }
+}
+
+#[test]
+fn data_checks_extend_the_verify_deadline() {
+    let step = Some(Step::Verifying);
+    for status in [Status::Updating { step }, Status::RollingBack { step }] {
+        let mut fixture = with_status(status);
+        fixture.plan().data = Some(Default::default());
+        // Twice `verify`, and `backup`.
+        set_elapsed(&mut fixture, 7_010_000 + RECONNECT_GRACE.0);
+        assert_eq!(failed_node(&fixture), None);
+        fixture.state.head.clock.run_ms += 1;
+        assert_eq!(
+            failed_node(&fixture),
+            Some(("n2".to_owned(), Class::RejoinFailed))
+        );
     }
 }
 

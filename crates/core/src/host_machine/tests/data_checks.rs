@@ -53,6 +53,18 @@ fn data_is_compared_and_replayed_before_the_undrain() {
 }
 
 #[test]
+fn comparison_precedes_the_last_probe_and_clients_return_after_it() {
+    let mut harness = Harness::new();
+    harness.commit_intent(update());
+    let intent = harness.applied.intent.as_mut().unwrap();
+    (intent.data_policy, intent.deadlines.health_successes) = (Some(DataPolicy::default()), 6);
+    for (effect, probes) in [("compare_data", 5), ("replay_writes", 6)] {
+        harness.run_until_effect(effect);
+        assert_eq!(harness.host.memory.good_probes, probes, "{effect}");
+    }
+}
+
+#[test]
 fn failed_rehearsal_drains_nothing() {
     let mut harness = Harness::new();
     // The rehearsal reports a loss in the `vault` data model.

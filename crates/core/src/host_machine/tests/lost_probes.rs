@@ -27,7 +27,7 @@ fn deliver_one_probe(harness: &mut Harness) {
     harness.probes_are_lost = true;
 }
 
-/// The host must report before the leader's own deadline, which would blame the release.
+/// The host must report before the leader's own deadline.
 fn assert_fails_as_unknown(harness: &mut Harness, expected_step: Step, timeout_ms: u64) {
     let since_ms = harness.host.ledger.work.as_ref().unwrap().since_ms;
     let answer = harness.finish();

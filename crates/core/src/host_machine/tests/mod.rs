@@ -25,6 +25,7 @@ mod crashes;
 
 mod isolation;
 mod lost_probes;
+mod own_trouble;
 
 mod data_checks;
 mod data_loss;

@@ -141,6 +141,20 @@ fn timed_waits_report_their_wakeup_time() {
 }
 
 #[test]
+fn starting_database_is_probed_often_at_first() {
+    let mut harness = Harness::new();
+    harness.unhealthy.insert(new().digest);
+    harness.apply_intent(update());
+    harness.run_until_effect("start");
+    assert_eq!(harness.host.probe_timing().0.0, 20);
+    harness.run_for(3_000);
+    assert_eq!(
+        harness.host.probe_timing().0,
+        Harness::deadlines().health_interval
+    );
+}
+
+#[test]
 fn verification_uses_plan_probe_interval() {
     let mut harness = Harness::new();
     harness.apply_intent(update());

@@ -96,7 +96,7 @@ impl SampleStore {
             .hosts
             .entry(node)
             .or_default();
-        record.unhealthy_since = if sample.healthy {
+        record.unhealthy_since = if sample.healthy || sample.is_health_unknown {
             None
         } else {
             record.unhealthy_since.or(Some(now))
@@ -430,6 +430,20 @@ mod tests {
         assert_eq!(unhealthy.unhealthy_for, Some(Millis(1_500)));
         evidence.record_sample_at(3, "a".parse().unwrap(), sample(true), None, after(3_000));
         assert_eq!(host(&evidence, 3, after(3_000)).unhealthy_for, None);
+    }
+
+    #[test]
+    fn unknown_health_does_not_add_to_the_unhealthy_duration() {
+        let (evidence, start) = (SampleStore::default(), Instant::now());
+        let later = start + Duration::from_secs(60);
+        let unknown = Sample {
+            is_health_unknown: true,
+            ..sample(false)
+        };
+        for (at, sample) in [(start, unknown), (later, sample(false))] {
+            evidence.record_sample_at(3, "a".parse().unwrap(), sample, None, at);
+        }
+        assert_eq!(host(&evidence, 3, later).unhealthy_for, Some(Millis(0)));
     }
 
     #[test]

@@ -112,6 +112,8 @@ pub(crate) struct Harness {
     is_prepared_early: bool,
     /// Binaries that are unhealthy when they run.
     pub unhealthy: BTreeSet<Digest>,
+    /// Binaries whose certificate the daemon does not trust.
+    pub untrusted: BTreeSet<Digest>,
     /// Whether load balancers may send clients to the node.
     pub ready: bool,
     /// When each peer database last saw this node, or `None` if it does not list the node.
@@ -197,6 +199,7 @@ impl Harness {
             manager: ManagerStatus::default(),
             is_prepared_early: false,
             unhealthy: BTreeSet::new(),
+            untrusted: BTreeSet::new(),
             ready: true,
             peers: BTreeMap::from([("node-2".to_owned(), Some(0))]),
             unseen_by_peers: false,
@@ -268,7 +271,9 @@ impl Harness {
     /// Returns what a health probe of the model database shows now.
     pub(crate) fn probe(&self) -> HealthProbe {
         let digest = self.model.running;
-        let healthy = digest.is_some_and(|digest| !self.unhealthy.contains(&digest));
+        let is_access_refused = digest.is_some_and(|digest| self.untrusted.contains(&digest));
+        let healthy =
+            !is_access_refused && digest.is_some_and(|digest| !self.unhealthy.contains(&digest));
         let version = [old(), new()]
             .into_iter()
             .find(|binary| Some(binary.digest) == digest)
@@ -283,8 +288,9 @@ impl Harness {
                 drained: self.model.drained,
             },
             waited_ms: self.response_ms,
-            reports_healthy: healthy,
-            has_response: false,
+            reports_healthy: healthy || is_access_refused,
+            has_response: is_access_refused,
+            is_access_refused,
             process_error: None,
             process: self.model.identity().map(|process| Process {
                 supervised: self.supervised,
@@ -330,6 +336,14 @@ impl Harness {
             self.run_for(250);
         }
         panic!("the host reported no result: {:?}", self.host);
+    }
+
+    /// Runs until the named effect has started.
+    pub(crate) fn run_until_effect(&mut self, name: &'static str) {
+        while !self.effects.contains(&name) {
+            assert_eq!(self.applied.result, None, "{name} never ran");
+            self.run_for(250);
+        }
     }
 
     /// Whether the reported answer says that the work passed its commit point, the swap of the
