@@ -21,6 +21,8 @@ use crate::storage::files::run_blocking;
 
 /// Connections are polled, because the kernel sends no notification when one closes.
 const CONNECTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Most requests end within milliseconds, so the first polls are closer together.
+const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A connection from a peer's host that still sends this long after the drain is taken for a replica,
 /// which sends acknowledgements continuously. By then, a balancer on that host has stopped sending.
 const REPLICA_AFTER: Duration = Duration::from_secs(2);
@@ -96,7 +98,8 @@ impl Executor {
                 let operation = format!("waiting for {connection_count} connections to close");
                 return Err(timed_out(&operation, time_limit));
             }
-            sleep(CONNECTION_POLL_INTERVAL).await;
+            sleep((started.elapsed() / 2).clamp(FIRST_POLL_INTERVAL, CONNECTION_POLL_INTERVAL))
+                .await;
             clients = active_clients(port, ignored.clone())
                 .await
                 .map_err(process_failure)?;

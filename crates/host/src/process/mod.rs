@@ -29,6 +29,7 @@ pub mod proc;
 mod stop;
 pub mod subprocess;
 pub mod systemd;
+pub(crate) mod tcp;
 
 use std::io;
 use std::os::fd::OwnedFd;

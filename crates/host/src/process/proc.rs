@@ -330,13 +330,13 @@ fn sockets() -> io::Result<Vec<TcpNetEntry>> {
     Ok(entries)
 }
 
-fn find_socket_owner(inodes: &[u64]) -> io::Result<Option<u32>> {
+pub(crate) fn find_socket_owner(inodes: &[u64]) -> io::Result<Option<u32>> {
     Ok(processes()?
         .into_iter()
         .find(|pid| holds_any_socket(*pid, inodes)))
 }
 
-fn holds_any_socket(pid: u32, inodes: &[u64]) -> bool {
+pub(crate) fn holds_any_socket(pid: u32, inodes: &[u64]) -> bool {
     let open = open_files(pid);
     inodes
         .iter()

@@ -233,6 +233,7 @@ async fn read_vault(aegis: &Aegis, mode: ExportMode) -> Result<(Secrets, Vec<Los
                     missing,
                     total,
                     items,
+                    is_unsaved: false,
                 }),
             )
         }

@@ -12,6 +12,7 @@ use aegis_updates_core::base::address::host_and_port;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::limits::ISOLATED_AFTER;
+use aegis_updates_core::data::replication::ActivePlan;
 use aegis_updates_core::fleet::intent::Permit;
 use aegis_updates_core::fleet::observation::Observation;
 use aegis_updates_core::fleet::view::Sample;
@@ -69,6 +70,11 @@ impl ClusterLink for AgentLink {
 
     fn term(&self) -> u64 {
         self.member_service.replica().state().head.term.number
+    }
+
+    fn active_plan(&self) -> Option<ActivePlan> {
+        let state = self.member_service.replica().state();
+        ActivePlan::of(state.active_plan_of(&self.node)?, &self.node)
     }
 
     fn peers(&self) -> Vec<Peer> {
