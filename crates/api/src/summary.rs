@@ -547,6 +547,12 @@ fn health_activity(node: &Node, hosts: &Hosts, state: &State) -> (&'static str, 
             Some(false) => ("not serving; daemon unreachable", unreachable_for),
             None => ("daemon unreachable", unreachable_for),
         },
+        // The leader measures no duration for a probe that gave no verdict.
+        Some(false)
+            if node.ready == Some(true) && host.is_some_and(|it| it.unhealthy_for_ms.is_none()) =>
+        {
+            ("in rotation; health unknown", None)
+        }
         Some(false) => ("unhealthy", host.and_then(|host| host.unhealthy_for_ms)),
         Some(true) if node.drained == Some(true) || node.ready == Some(false) => {
             ("out of rotation", None)

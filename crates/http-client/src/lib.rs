@@ -1,8 +1,8 @@
 //! Builds the daemon's outgoing HTTP clients, with a common crypto provider, no implicit proxy and
 //! a choice of trusted certificates. Callers set their own timeouts and redirect policy.
 
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -35,19 +35,57 @@ pub struct TrustedCertificates {
     identity: Option<Arc<CertifiedKey>>,
 }
 
+/// Trusted certificates that can change while a client is in use.
+pub trait TrustSource: fmt::Debug + Send + Sync {
+    /// Returns the PEM bundles to try in a handshake, in order.
+    fn candidates(&self) -> Vec<String>;
+
+    /// Called with the first bundle that accepts the server's certificate.
+    fn confirm(&self, pem: String);
+}
+
+#[derive(Debug)]
+struct PinnedVerifier {
+    trusted: Trusted,
+    /// The name to verify instead of the host in the URL.
+    name: Option<ServerName<'static>>,
+    provider: Arc<CryptoProvider>,
+}
+
+#[derive(Debug)]
+enum Trusted {
+    Fixed(Anchors),
+    Changing(Box<dyn TrustSource>),
+}
+
 /// Accepts a server certificate that is either one of the configured certificates or signed by one.
 ///
 /// The exact match is needed because database certificates are often self-signed with `openssl req
 /// -x509`. Chain validation rejects those, although the operator configured precisely that
 /// certificate.
 #[derive(Debug)]
-struct PinnedVerifier {
+struct Anchors {
     certificates: Vec<CertificateDer<'static>>,
     /// Validates certificate chains. `None` if no root certificate is usable.
     chain_verifier: Option<Arc<WebPkiServerVerifier>>,
-    /// The name to verify instead of the host in the URL.
-    name: Option<ServerName<'static>>,
-    provider: Arc<CryptoProvider>,
+}
+
+impl Anchors {
+    fn new(authorities: Vec<CertificateDer<'static>>, pem: &[u8]) -> Result<Self, TrustError> {
+        let certificates = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>()?;
+        if certificates.is_empty() {
+            return Err(TrustError::Empty);
+        }
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(certificates.iter().cloned().chain(authorities));
+        let provider = Arc::new(aws_lc_rs::default_provider());
+        let builder = WebPkiServerVerifier::builder_with_provider(roots.into(), provider);
+        Ok(Self {
+            certificates,
+            // Without a usable root certificate, only exact matches are accepted.
+            chain_verifier: builder.build().ok(),
+        })
+    }
 }
 
 /// Why a set of trusted certificates could not be loaded.
@@ -68,38 +106,30 @@ pub enum TrustError {
 impl TrustedCertificates {
     /// Trusts the certificates in `pem` in addition to the system's authorities.
     pub fn with_system_roots(pem: &[u8]) -> Result<Self, TrustError> {
-        Self::with_roots(rustls_native_certs::load_native_certs().certs, pem, None)
+        let authorities = rustls_native_certs::load_native_certs().certs;
+        Self::new(Trusted::Fixed(Anchors::new(authorities, pem)?), None)
     }
 
     /// Trusts only the certificates in `pem`. `name` is the name in the server's certificate, if it
     /// differs from the host in the URL.
     pub fn from_pem(pem: &[u8], name: Option<&str>) -> Result<Self, TrustError> {
-        Self::with_roots(Vec::new(), pem, name)
+        Self::new(Trusted::Fixed(Anchors::new(Vec::new(), pem)?), name)
     }
 
-    fn with_roots(
-        authorities: Vec<CertificateDer<'static>>,
-        pem: &[u8],
+    /// Like `from_pem`, but asks `source` for the certificates in each full handshake.
+    pub fn from_source(
+        source: Box<dyn TrustSource>,
         name: Option<&str>,
     ) -> Result<Self, TrustError> {
-        let certificates = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>()?;
-        if certificates.is_empty() {
-            return Err(TrustError::Empty);
-        }
-        let mut roots = RootCertStore::empty();
-        let all = certificates.iter().cloned().chain(authorities);
-        roots.add_parsable_certificates(all);
-        let provider = Arc::new(aws_lc_rs::default_provider());
-        let verifier_builder =
-            WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone());
+        Self::new(Trusted::Changing(source), name)
+    }
+
+    fn new(trusted: Trusted, name: Option<&str>) -> Result<Self, TrustError> {
         let name = name.map(|name| ServerName::try_from(name.to_owned()));
-        let name = name.transpose()?;
         let verifier = Arc::new(PinnedVerifier {
-            certificates,
-            // Without a usable root certificate, only exact matches are accepted.
-            chain_verifier: verifier_builder.build().ok(),
-            name,
-            provider,
+            trusted,
+            name: name.transpose()?,
+            provider: Arc::new(aws_lc_rs::default_provider()),
         });
         Ok(Self {
             verifier,
@@ -143,19 +173,33 @@ impl ServerCertVerifier for PinnedVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if self
-            .certificates
-            .iter()
-            .any(|trusted| trusted == end_entity)
-        {
-            return Ok(ServerCertVerified::assertion());
-        }
-        let verifier = self
-            .chain_verifier
-            .as_ref()
-            .ok_or(CertificateError::UnknownIssuer)?;
         let name = self.name.as_ref().unwrap_or(server_name);
-        verifier.verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
+        let verify = |anchors: &Anchors| {
+            if anchors.certificates.iter().any(|it| it == end_entity) {
+                return Ok(ServerCertVerified::assertion());
+            }
+            let verifier = anchors.chain_verifier.as_ref();
+            let verifier = verifier.ok_or(CertificateError::UnknownIssuer)?;
+            verifier.verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
+        };
+        let source = match &self.trusted {
+            Trusted::Fixed(anchors) => return verify(anchors),
+            Trusted::Changing(source) => source,
+        };
+        let mut first_error = None;
+        for pem in source.candidates() {
+            let Ok(anchors) = Anchors::new(Vec::new(), pem.as_bytes()) else {
+                continue;
+            };
+            match verify(&anchors) {
+                Ok(verified) => {
+                    source.confirm(pem);
+                    return Ok(verified);
+                }
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+        Err(first_error.unwrap_or(CertificateError::UnknownIssuer.into()))
     }
 
     fn verify_tls12_signature(

@@ -9,10 +9,12 @@
 //! handle deadlines and retries, and decide what to do with a result.
 
 pub mod aegis;
+mod ca_file;
 mod data;
 mod error;
 pub mod http;
 mod json_stream;
+mod reloaded;
 mod request;
 
 pub use aegis::Aegis;
@@ -52,6 +54,9 @@ pub struct Probe {
     pub health: HealthSample,
     /// The database responded, if only with an error.
     pub has_response: bool,
+    /// The daemon's login or trust settings kept it from reading the database's health. The health's
+    /// detail names the file.
+    pub is_access_refused: bool,
     /// Why the health check could not be run. If set, `health` implies nothing about the database.
     pub unknown_reason: Option<String>,
     /// The database's role and progress in its own replication group, if the adapter can read them.
@@ -63,6 +68,7 @@ impl Probe {
         Self {
             health,
             has_response,
+            is_access_refused: false,
             unknown_reason: None,
             replication: None,
         }
@@ -131,10 +137,10 @@ impl Adapter {
     }
 
     /// Checks the health of another node's database. Returns `None` if this adapter cannot do so
-    /// from an address alone.
+    /// from an address alone, or does not trust its certificate.
     pub async fn health_of(&self, peer: &Peer) -> Option<HealthSample> {
         match self {
-            Self::Aegis(aegis) => Some(aegis.health_of(peer).await),
+            Self::Aegis(aegis) => aegis.health_of(peer).await,
             Self::Http(_) => None,
         }
     }

@@ -22,10 +22,23 @@ impl Executor {
         effect: &DataEffect,
         cancel: &CancellationToken,
     ) -> Result<EffectOutput, Failure> {
-        match &self.protector {
-            Some(protector) => protector.run(effect, cancel).await.map(EffectOutput::Data),
-            None => Ok(EffectOutput::Nothing),
+        let Some(protector) = &self.protector else {
+            return Ok(EffectOutput::Nothing);
+        };
+        // A release is rolled back if it refuses a login that worked before the stop (R14), so the
+        // counts before the stop must test that login.
+        if let DataEffect::Rehearse(task) | DataEffect::Protect(task) = effect
+            && let Some(aegis) = self.adapter.as_aegis().ok().filter(|_| !task.is_rollback)
+        {
+            aegis.forget_session();
         }
+        // The state machine cancels only a rehearsal or a comparison.
+        let outcome = cancel
+            .run_until_cancelled(Box::pin(protector.run(effect, cancel)))
+            .await;
+        outcome
+            .ok_or_else(Failure::cancelled)?
+            .map(EffectOutput::Data)
     }
 
     /// Checks that the data directory can be copied. Runs when the release is downloaded, while
@@ -49,6 +62,9 @@ impl Executor {
     /// If files are copied or restored before the installed binary starts, this takes the start
     /// lock. The swap normally has, but a restart or a retry installs nothing.
     pub(super) async fn hold_start(&self) -> Result<bool, Failure> {
+        if let Some(protector) = &self.protector {
+            protector.before_stop().await;
+        }
         let (Some(protector), Ok(Some(installed))) = (&self.protector, self.installed().await)
         else {
             return Ok(false);

@@ -38,11 +38,15 @@ impl Executor {
         let Probe {
             mut health,
             has_response,
+            is_access_refused,
             unknown_reason,
             replication,
         } = self.adapter.probe(&peers, response_timeout).await;
         let is_unknown = unknown_reason.is_some();
         let waited_ms = (boot_clock::now_ms() - asked_ms).min(response_timeout.0);
+        if let Some(aegis) = self.adapter.as_aegis().ok().filter(|_| health.healthy) {
+            aegis.store_trust().await;
+        }
         // Report an error if the process and the health response contradict each other.
         let (running, installed, process_error) = match inspected {
             Ok((None, installed)) if health.healthy => {
@@ -71,6 +75,7 @@ impl Executor {
             Err(error) => (None, None, Some(error.to_string())),
         };
         let (is_running, healthy) = (running.is_some(), health.healthy && running.is_some());
+        let is_access_refused = is_access_refused && is_running;
         let mut manager_state = self.process.manager_status().await;
         let is_locked = !is_running && self.is_locked().await;
         if !is_locked {
@@ -87,7 +92,8 @@ impl Executor {
                 healthy,
                 drained,
             },
-            reports_healthy: health.healthy,
+            reports_healthy: health.healthy || is_access_refused,
+            is_access_refused,
             // A database that could not be asked must not be treated as dead.
             has_response: has_response || (is_unknown && (is_running || process_error.is_some())),
             process_error,
@@ -184,7 +190,8 @@ impl Executor {
         Sample {
             replication: probe.replication.clone(),
             has_response: probe.has_response,
-            is_health_unknown: probe.process_error.is_some() && !probe.reports_healthy,
+            is_health_unknown: probe.is_access_refused
+                || probe.process_error.is_some() && !probe.reports_healthy,
             healthy: healthy || error_while_healthy.is_some(),
             version,
             digest,

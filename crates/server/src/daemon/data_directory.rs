@@ -53,6 +53,11 @@ impl DataDirectory {
         self.data_dir.join("data-checks")
     }
 
+    /// Returns the path of the copy of `database.ca_file` that last worked.
+    pub fn database_certificates(&self) -> PathBuf {
+        self.data_dir.join("database-ca.pem")
+    }
+
     /// Creates any missing directories, accessible only to the daemon's user.
     pub fn create(&self) -> Result<(), files::Error> {
         let Self {

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use aegis_updates_host::adapter::Adapter;
+use aegis_updates_host::adapter::aegis::Credentials;
 use aegis_updates_host::agent::cluster_link::ClusterLink;
 use aegis_updates_host::helper::{self, Job};
 use aegis_updates_host::process::ProcessManager;
@@ -17,8 +18,8 @@ use aegis_updates_host::protection::launcher::Helper;
 
 use super::data_directory::DataDirectory;
 use super::{host, supervisor_commands};
-use crate::config::Config;
 use crate::config::load::load;
+use crate::config::{Config, database};
 
 /// Describes how to start the `data-helper` process.
 pub fn helper(config: &Config, config_path: &Path) -> Helper {
@@ -88,6 +89,11 @@ pub async fn run(config_path: &Path, job_path: &Path, isolated: bool) -> Result<
         if url.set_ip_host(trial.address.ip()).is_ok() {
             database.address = format!("{}://{}", url.scheme(), trial.address);
         }
+    }
+    // Most jobs need no login, so a half-written file must not fail them.
+    if config.database.adapter == database::Adapter::Aegis {
+        let file = &mut config.database.credentials_file;
+        file.take_if(|path| Credentials::from_file(path).is_err());
     }
     let adapter = host::adapter(&config).map_err(|error| error.to_string())?;
     helper::execute(

@@ -83,8 +83,11 @@ pub fn adapter(config: &Config) -> Result<Arc<Adapter>, Error> {
                     database::RejoinEvidence::Own => RejoinEvidence::LocalHealth,
                 },
             };
-            let fence_marker = protection::fence_marker(&DataDirectory::of(config).data_checks());
-            let aegis = Aegis::new(settings, credentials).map_err(Error::Adapter)?;
+            let dirs = DataDirectory::of(config);
+            let fence_marker = protection::fence_marker(&dirs.data_checks());
+            let aegis =
+                Aegis::with_stored_trust(settings, credentials, Some(dirs.database_certificates()))
+                    .map_err(Error::Adapter)?;
             Adapter::Aegis(aegis.with_files(database.credentials_file.clone(), fence_marker))
         }
         database::Adapter::Http => {

@@ -13,6 +13,7 @@ use reqwest::redirect::Policy;
 use reqwest::{Client, RequestBuilder, Response, StatusCode};
 use serde_json::{Value, json};
 
+use super::data_directory::DataDirectory;
 use super::host;
 use crate::config::database::Database;
 use crate::config::{Config, DEFAULT_PATH};
@@ -85,7 +86,20 @@ pub async fn check(config: &Config, config_path: &Path) -> Option<String> {
         Err(error) => return Some(format!("{error}. {enter_login} a login")),
     };
     let file = file.unwrap_or(Path::new("")).display();
-    Some(match test(&config.database, credentials.as_ref()).await {
+    let mut result = test(&config.database, credentials.as_ref()).await;
+    // Until its next restart, the database may present the certificate from before a renewal.
+    let stored = DataDirectory::of(config).database_certificates();
+    if matches!(result, Err(Inconclusive::Unreachable { .. }))
+        && config.database.ca_file.is_some()
+        && stored.exists()
+    {
+        let database = Database {
+            ca_file: Some(stored),
+            ..config.database.clone()
+        };
+        result = test(&database, credentials.as_ref()).await;
+    }
+    Some(match result {
         Ok(Access::Granted) => return None,
         Ok(Access::LoginRequired) => format!(
             "the database requires a login, and none is configured. {enter_login} one, or set \

@@ -104,8 +104,16 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     // Start Raft, the background tasks and the listeners.
     let (fatal, mut fatal_errors) = fatal();
     let path = &options.config_path;
-    let control =
-        start_control_plane(&config, path, &dirs, &identity, &readiness_switch, fatal).await;
+    let control = start_control_plane(
+        &config,
+        path,
+        &dirs,
+        &identity,
+        &readiness_switch,
+        &adapter,
+        fatal,
+    )
+    .await;
     let control = control.map_err(|error| super::damage::explain(&config, error))?;
     let (stop_sender, stop_receiver) = watch::channel(false);
     let (mut background_tasks, mut servers) = (JoinSet::new(), JoinSet::new());
@@ -220,6 +228,7 @@ async fn start_control_plane(
     dirs: &DataDirectory,
     identity: &Identity,
     readiness_switch: &ReadinessSwitch,
+    adapter: &Arc<Adapter>,
     fatal: Fatal,
 ) -> Result<ControlPlane, Error> {
     let credentials = Credentials::load(&dirs.tls)
@@ -264,11 +273,12 @@ async fn start_control_plane(
             let (config, path) = (config.clone(), config_path.to_owned());
             Arc::new(move || host::process_manager(&config, &path))
         },
-        data_preview: host::adapter(config).ok().map(|adapter| {
-            DataPreview::new(adapter, super::data_helper::helper(config, config_path))
-        }),
-        catalog: host::adapter(config).ok().map(|adapter| Catalog {
-            adapter,
+        data_preview: Some(DataPreview::new(
+            adapter.clone(),
+            super::data_helper::helper(config, config_path),
+        )),
+        catalog: Some(Catalog {
+            adapter: adapter.clone(),
             helper: super::data_helper::helper(config, config_path),
             data_dir: config.database.data(),
         }),

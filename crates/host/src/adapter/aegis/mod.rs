@@ -5,7 +5,7 @@
 //! rejoined. Aegis saves its data when it stops, so there is no flush request. The adapter ignores
 //! what Aegis reports about leadership.
 
-pub(crate) mod count;
+pub mod count;
 pub mod documents;
 pub(crate) mod shield;
 pub(crate) mod survey;
@@ -15,7 +15,7 @@ pub(crate) mod vault;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aegis_updates_core::access::secret::Secret;
@@ -26,6 +26,8 @@ use reqwest::{Client, Method, RequestBuilder, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::ca_file::{CaFile, Server};
+use super::reloaded::Reloaded;
 use super::request::BufferedResponse;
 use super::{Error, HealthSample, Peer, PeerView, Probe, RejoinEvidence, request};
 use crate::adapter::FENCE_SOURCE;
@@ -93,15 +95,15 @@ impl fmt::Debug for Credentials {
 #[derive(Debug)]
 pub struct Aegis {
     settings: Settings,
-    credentials: Mutex<Option<Credentials>>,
-    /// Reread whenever the server refuses a login.
-    credentials_file: Option<PathBuf>,
+    login: Mutex<Option<Reloaded<Credentials>>>,
+    ca_file: Option<CaFile>,
     /// While this file exists, the host refuses the server's clients.
     fence_marker: Option<PathBuf>,
     /// The client that such a host lets through.
     fenced_client: Client,
     scheme: &'static str,
     client: Client,
+    peer_client: Client,
     /// The arguments for the test run of a new binary.
     probe_arguments: Vec<String>,
     /// Login tokens by address, because each node issues its own.
@@ -110,9 +112,19 @@ pub struct Aegis {
 
 impl Aegis {
     pub fn new(settings: Settings, credentials: Option<Credentials>) -> Result<Self, Error> {
-        let trust = || match &settings.ca_file {
-            Some(path) => request::trusted_certificates(path, settings.tls_name.as_deref())
-                .map(TlsTrust::Custom),
+        Self::with_stored_trust(settings, credentials, None)
+    }
+
+    /// Like `new`, but also trusts the certificates that `store_trust` has written to `copy`.
+    pub fn with_stored_trust(
+        settings: Settings,
+        credentials: Option<Credentials>,
+        copy: Option<PathBuf>,
+    ) -> Result<Self, Error> {
+        let ca_file = settings.ca_file.clone().map(|it| CaFile::open(it, copy));
+        let ca_file = ca_file.transpose()?;
+        let trust = |server| match &ca_file {
+            Some(file) => file.trust(server, settings.tls_name.as_deref()),
             None => Ok(TlsTrust::NoCertificates),
         };
         if !is_path_segment(&settings.node_id) {
@@ -122,11 +134,12 @@ impl Aegis {
             });
         }
         Ok(Self {
-            client: request::client(settings.timeout, trust()?)?,
+            client: request::client(settings.timeout, trust(Server::Local)?)?,
+            peer_client: request::client(settings.timeout, trust(Server::Peer)?)?,
             fenced_client: request::client_from(
                 Some(FENCE_SOURCE.into()),
                 settings.timeout,
-                trust()?,
+                trust(Server::Local)?,
             )?,
             scheme: if settings.ca_file.is_some() {
                 "https"
@@ -138,38 +151,56 @@ impl Aegis {
             probe_arguments: vec!["--help".to_owned()],
             tokens: Mutex::default(),
             settings,
-            credentials: Mutex::new(credentials),
-            credentials_file: None,
+            login: Mutex::new(credentials.map(Reloaded::new)),
+            ca_file,
             fence_marker: None,
         })
     }
 
     /// Sets the host's files that the client follows while it runs.
     pub fn with_files(self, credentials_file: Option<PathBuf>, fence_marker: PathBuf) -> Self {
+        if let (Some(login), Some(path)) = (self.login().as_mut(), credentials_file) {
+            login.follow(path, Credentials::from_file);
+        }
         Self {
-            credentials_file,
             fence_marker: Some(fence_marker),
             ..self
         }
     }
 
-    fn credentials(&self) -> Option<Credentials> {
-        self.credentials
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+    /// Stores the certificates that last worked. A trial must not call this, because its server may
+    /// have a newer certificate than the live one.
+    pub async fn store_trust(&self) {
+        if let Some(file) = &self.ca_file
+            && let Err(error) = file.store().await
+        {
+            tracing::debug!(%error, "failed to store the trusted certificates");
+        }
     }
 
+    /// Makes the next request log in. A session outlives a change of the password, so it does not
+    /// show that the login works.
+    pub fn forget_session(&self) {
+        self.tokens().remove(&self.settings.address);
+    }
+
+    fn login(&self) -> MutexGuard<'_, Option<Reloaded<Credentials>>> {
+        self.login.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn credentials(&self) -> Option<Credentials> {
+        self.login().as_ref().map(|it| it.working().clone())
+    }
+
+    /// Replaces the login, and stops following its file.
     pub(super) fn set_credentials(&self, credentials: Option<Credentials>) {
-        *self
-            .credentials
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = credentials;
+        *self.login() = credentials.map(Reloaded::new);
     }
 
     fn client_for(&self, address: &str) -> &Client {
-        let marker = self.fence_marker.as_ref();
-        if address == self.settings.address && marker.is_some_and(|marker| marker.exists()) {
+        if address != self.settings.address {
+            &self.peer_client
+        } else if self.fence_marker.as_ref().is_some_and(|it| it.exists()) {
             &self.fenced_client
         } else {
             &self.client
@@ -190,13 +221,18 @@ impl Aegis {
 
     /// Like `health`, but also reports whether the server responded.
     pub async fn probe(&self) -> Probe {
-        let address = &self.settings.address;
-        probe_health(self.client_for(address), &self.url(address, "/health")).await
+        self.probe_at(&self.settings.address).await
     }
 
-    /// Checks the health of another node's database.
-    pub async fn health_of(&self, peer: &Peer) -> HealthSample {
-        check_health(&self.client, &self.url(&peer.address, "/health")).await
+    /// Checks the health of another node's database. Returns `None` if its certificate is not trusted.
+    pub async fn health_of(&self, peer: &Peer) -> Option<HealthSample> {
+        let probe = self.probe_at(&peer.address).await;
+        (!probe.is_access_refused).then_some(probe.health)
+    }
+
+    async fn probe_at(&self, address: &str) -> Probe {
+        let url = self.url(address, "/health");
+        probe_health(self.client_for(address), &url, self.ca_file.as_ref()).await
     }
 
     /// Marks this node as draining at each peer. Aegis only displays the mark, so a failure is logged and ignored.
@@ -316,7 +352,7 @@ impl Aegis {
     }
 
     /// Sends a request, after letting the closure customize it. Logs in first if credentials are
-    /// configured, and logs in again once if the cached token is rejected.
+    /// configured, and logs in again once if the cached token is rejected or the file has changed.
     async fn send_with(
         &self,
         method: Method,
@@ -333,31 +369,55 @@ impl Aegis {
             };
             request::send(request, &url)
         };
-        let Some(credentials) = self.credentials() else {
+        let is_local = address == self.settings.address;
+        let Some(has_changed) = self.login().as_mut().map(|it| is_local && it.refresh()) else {
             return request(None).await;
         };
         let cached = self.tokens().get(address).cloned();
-        if let Some(token) = cached {
+        if let Some(token) = cached.filter(|_| !has_changed) {
             let response = request(Some(&token)).await?;
             if response.status != StatusCode::UNAUTHORIZED {
                 return Ok(response);
             }
         }
-        let token = match self.log_in(address, &credentials).await {
-            Err(refused @ Error::LoginRefused { .. }) => {
-                let reread = self.credentials_file.as_deref().map(Credentials::from_file);
-                let changed = reread.transpose()?.filter(|it| *it != credentials);
-                let changed = changed.ok_or(refused)?;
-                self.set_credentials(Some(changed.clone()));
-                self.log_in(address, &changed).await?
-            }
-            token => token?,
-        };
+        let token = self.log_in(address).await?;
         self.tokens().insert(address.to_owned(), token.clone());
         request(Some(&token)).await
     }
 
-    async fn log_in(&self, address: &str, credentials: &Credentials) -> Result<Secret, Error> {
+    /// Logs in with the file's credentials or, if they are refused, with those that last worked.
+    async fn log_in(&self, address: &str) -> Result<Secret, Error> {
+        let candidates = self.login().as_mut().map(Reloaded::candidates);
+        let mut refusal = Error::Unsupported {
+            what: "be logged in to without credentials",
+        };
+        for credentials in candidates.unwrap_or_default() {
+            match self.request_token(address, &credentials).await {
+                Ok(token) => {
+                    // Each node has its own users, so a peer confirms nothing.
+                    if address == self.settings.address
+                        && let Some(login) = self.login().as_mut()
+                    {
+                        login.confirm(credentials);
+                    }
+                    return Ok(token);
+                }
+                Err(
+                    error @ Error::LoginRefused {
+                        status: 200 | 401, ..
+                    },
+                ) => refusal = error,
+                Err(error) => return Err(error),
+            }
+        }
+        Err(refusal)
+    }
+
+    async fn request_token(
+        &self,
+        address: &str,
+        credentials: &Credentials,
+    ) -> Result<Secret, Error> {
         let url = self.url(address, "/api/v1/auth/login");
         let body = json!({ "username": credentials.username, "password": credentials.password });
         let response = request::send(
@@ -365,7 +425,8 @@ impl Aegis {
             &url,
         )
         .await?;
-        if !response.status.is_success() {
+        // The token of a user with a second factor opens no route.
+        if !response.status.is_success() || response.json()?["requires_mfa"] == true {
             return Err(Error::LoginRefused {
                 url,
                 status: response.status.as_u16(),
@@ -382,18 +443,24 @@ impl Aegis {
         format!("{}://{address}{path}", self.scheme)
     }
 
-    fn tokens(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Secret>> {
+    fn tokens(&self) -> MutexGuard<'_, BTreeMap<String, Secret>> {
         self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Checks an Aegis `/health` URL, which needs no login.
 pub async fn check_health(client: &Client, url: &str) -> HealthSample {
-    probe_health(client, url).await.health
+    probe_health(client, url, None).await.health
 }
 
-async fn probe_health(client: &Client, url: &str) -> Probe {
+async fn probe_health(client: &Client, url: &str, ca_file: Option<&CaFile>) -> Probe {
     let response = request::send(client.get(url), url).await;
+    if let Some(why) = response.as_ref().err().and_then(|it| ca_file?.explain(it)) {
+        return Probe {
+            is_access_refused: true,
+            ..Probe::from_health(HealthSample::unhealthy(why), true)
+        };
+    }
     let has_response = !matches!(response, Err(Error::NoResponse { .. }));
     let health = response.and_then(|it| Ok(parse_health(it.status, &it.json()?)));
     let health = health.unwrap_or_else(|error| HealthSample::unhealthy(error.to_string()));

@@ -74,8 +74,8 @@ impl Aegis {
 
     /// Reads up to `limit` secrets.
     pub async fn read_secrets(&self, limit: usize) -> Result<Secrets, Unknown> {
-        // A session outlives a change of the password, but the import will have to log in.
-        self.tokens().remove(&self.settings.address);
+        // The import will have to log in.
+        self.forget_session();
         let mut secrets = Secrets::default();
         let mut unread = Vec::new();
         for name in self.list_secrets().await?.into_iter().take(limit) {
