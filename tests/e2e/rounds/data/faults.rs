@@ -1,25 +1,26 @@
 //! Injects a round's faults and heals them.
 
-use std::fs::{self, File};
+use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 
 use super::client::SECOND_PASSWORD;
-use super::processes;
 use super::round::Round;
 use super::script::{Fault, FaultKind, Moment};
-use crate::rounds::harness::hosts::{MEMBER_PORT, name, run_tool};
+use super::{disk, processes};
+use crate::rounds::harness::hosts::{MEMBER_PORT, name};
 use crate::rounds::harness::timeline::{POLL_INTERVAL, Phase};
 
 /// The space that a full disk has left. Aegis rewrites its files in place, so with no space at all
 /// it would destroy them by itself.
 const SPACE_LEFT: u64 = 4 << 20;
 /// How long a release that crashes later serves clients first.
-const TIME_TO_CRASH: Duration = Duration::from_millis(1_500);
+const TIME_TO_CRASH: Duration = Duration::from_millis(700);
+/// How long Aegis keeps trying to reach a peer that refuses connections.
+const REPLICATION_TIME: Duration = Duration::from_millis(800);
 
 pub async fn inject(round: Arc<Round>, fault: Fault) {
     let node = round.reach(fault.moment).await;
@@ -28,11 +29,15 @@ pub async fn inject(round: Arc<Round>, fault: Fault) {
         round
             .timeline
             .log(format!("fault: {:?} ({target})", fault.kind));
-        round.history().injected.insert(format!("{:?}", fault.kind));
+        let now = round.timeline.now();
+        round
+            .history()
+            .faults
+            .push((fault.kind, now..now + fault.duration));
     };
     match fault.kind {
         FaultKind::Stall => {
-            let find = || processes::database(&round.lab.data_dir(node));
+            let find = || round.lab.database_process(node);
             let Some(pid) = poll(fault.duration, find).await else {
                 return;
             };
@@ -48,25 +53,19 @@ pub async fn inject(round: Arc<Round>, fault: Fault) {
                  add rule ip partition output tcp dport {MEMBER_PORT}-{} drop",
                 MEMBER_PORT + round.script.nodes - 1
             );
-            run_tool("nft", &[&rules]);
+            let apply = |rules: &str| {
+                (0..round.script.nodes).for_each(|node| round.lab.hosts.nft(node, rules))
+            };
+            apply(&rules);
             announce("all daemons");
             sleep(fault.duration).await;
-            run_tool("nft", &["delete table ip partition"]);
+            apply("flush table ip partition");
         }
         FaultKind::FullDisk => {
-            let disk = round.lab.disk(node);
-            let (space, filler) = (statvfs(&disk).unwrap(), disk.join("filler"));
-            let size = space.f_bavail * space.f_frsize - SPACE_LEFT;
-            fallocate(
-                File::create(&filler).unwrap(),
-                FallocateFlags::empty(),
-                0,
-                size,
-            )
-            .unwrap();
+            disk::fill(&round.lab.disk(node), SPACE_LEFT);
             announce(&name(node));
             sleep(fault.duration).await;
-            fs::remove_file(filler).unwrap();
+            disk::free(&round.lab.disk(node));
         }
         FaultKind::ChangedLogin => {
             if !change_logins(&round, announce).await {
@@ -82,10 +81,14 @@ pub async fn inject(round: Arc<Round>, fault: Fault) {
             round.lab.hosts.start_daemon(node);
         }
         FaultKind::KilledHelper | FaultKind::KilledListener => {
-            let find = || processes::helpers(fault.kind == FaultKind::KilledListener).pop();
-            let helper = poll(fault.duration, find).await;
+            let host = round.lab.hosts.host(node);
+            let find = || processes::helpers(&host, fault.kind == FaultKind::KilledListener).pop();
+            let helper = tokio::select! {
+                helper = poll(fault.duration, find) => helper,
+                () = round.timeline.reach_phase(Phase::Healing) => None,
+            };
             if helper.is_some_and(|pid| processes::signal(pid, Signal::KILL)) {
-                announce("one process");
+                announce(&name(node));
             }
             return;
         }
@@ -100,19 +103,20 @@ pub async fn inject(round: Arc<Round>, fault: Fault) {
 pub async fn crash_release(round: Arc<Round>, moment: Moment) {
     let node = round.reach(moment).await;
     sleep(TIME_TO_CRASH).await;
-    let _paused = round.workloads[node].lock().await;
+    let _paused = round.workloads[node].pause().await;
+    sleep(REPLICATION_TIME).await;
     fs::write(&round.lab.releases.crash_marker, "").unwrap();
-    let data_dir = round.lab.data_dir(node);
-    let Some(pid) = processes::database(&data_dir) else {
+    let Some(pid) = round.lab.database_process(node) else {
         return;
     };
     let size = |path: &std::path::Path| fs::metadata(path).map(|file| file.len()).ok();
     if size(format!("/proc/{pid}/exe").as_ref()) == size(&round.lab.releases.candidate.path) {
         processes::signal(pid, Signal::TERM);
+        round.history().crash = Some((node, round.timeline.now()));
         round
             .timeline
             .log(format!("the release crashes on {}", name(node)));
-        let has_exited = || (processes::database(&data_dir) != Some(pid)).then_some(());
+        let has_exited = || (round.lab.database_process(node) != Some(pid)).then_some(());
         poll(Duration::from_secs(20), has_exited).await;
     }
 }
@@ -122,14 +126,7 @@ async fn change_logins(round: &Round, announce: impl Fn(&str)) -> bool {
     let mut pending = Vec::from_iter(0..round.script.nodes);
     loop {
         for node in pending.clone() {
-            if round.workloads[node]
-                .lock()
-                .await
-                .client
-                .change_login()
-                .await
-                .is_ok()
-            {
+            if round.workloads[node].client.change_login().await.is_ok() {
                 announce(&name(node));
                 pending.retain(|other| *other != node);
             }
@@ -148,7 +145,7 @@ async fn poll<T>(limit: Duration, find: impl Fn() -> Option<T>) -> Option<T> {
             if let Some(found) = find() {
                 return found;
             }
-            sleep(Duration::from_millis(40)).await;
+            sleep(Duration::from_millis(80)).await;
         }
     };
     timeout(limit, search).await.ok()

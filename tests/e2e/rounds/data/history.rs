@@ -1,26 +1,59 @@
 //! Everything that the clients and the operator observed in a round. Times count from its start.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
-use super::client::Dataset;
-use super::ledger::Discrepancy;
+use super::dataset::Dataset;
+use super::ledger::Mismatch;
+use super::script::FaultKind;
 use crate::rounds::harness::cli::CommandRun;
 
 #[derive(Debug, Default)]
 pub struct History {
     pub audits: Vec<Audit>,
     pub commands: Vec<CommandRun>,
+    /// When a node's database process was seen to start or exit.
+    pub restarts: Vec<(usize, Duration)>,
     /// The start and end of each `status` call that reported OK.
     pub ok_statuses: Vec<(Duration, Duration)>,
     /// When `status` first reported that a node lost data in a model.
     pub reported_losses: BTreeMap<(usize, &'static str), Duration>,
     /// The faults that took effect.
-    pub injected: BTreeSet<String>,
+    pub faults: Vec<(FaultKind, Range<Duration>)>,
+    /// Where and when the release crashed after it had served clients.
+    pub crash: Option<(usize, Duration)>,
+    pub refusals: Vec<Refusal>,
+    /// The reason, if a good release was ever quarantined.
+    pub quarantine: Option<String>,
+    /// What a further restart would lose, after a roll on a disk with little space.
+    pub unsaved_after_roll: BTreeSet<Dataset>,
     /// The last status, if following the advice did not lead to a healthy cluster.
     pub dead_end: Option<String>,
-    /// For each node, the number of its peers' rows that it lacks at the end.
-    pub missing_replicas: BTreeMap<usize, usize>,
+    pub replicas: Vec<Replica>,
+}
+
+impl History {
+    pub fn has_fault(&self, kinds: &[FaultKind]) -> bool {
+        self.faults.iter().any(|(kind, _)| kinds.contains(kind))
+    }
+
+    pub fn has_restarted(&self, node: usize, period: Range<Duration>) -> bool {
+        self.restarts
+            .iter()
+            .any(|(other, at)| *other == node && period.contains(at))
+    }
+
+    pub fn last_audit(&self, node: usize) -> Option<&Audit> {
+        self.audits.iter().rfind(|audit| audit.node == node)
+    }
+
+    /// Whether the operator started another command while this one ran.
+    pub fn is_interrupted(&self, run: &CommandRun) -> bool {
+        self.commands
+            .iter()
+            .any(|other| other.started > run.started && other.started < run.ended)
+    }
 }
 
 /// One reading of all datasets on a node.
@@ -32,5 +65,27 @@ pub struct Audit {
     pub version: String,
     /// Whether the node was ready both before and after the reading.
     pub is_ready: bool,
-    pub discrepancies: BTreeMap<Dataset, Discrepancy>,
+    /// Has no entry for an intact dataset.
+    pub mismatches: BTreeMap<Dataset, Vec<Mismatch>>,
+}
+
+/// The updater's claim that a plan would lose data in one model on one node.
+#[derive(Debug, Clone)]
+pub struct Refusal {
+    /// The start of the command that was refused.
+    pub command_started: Duration,
+    pub node: usize,
+    pub model: &'static str,
+    pub is_rollback: bool,
+    /// Whether a restart by hand lost records of the model.
+    pub is_confirmed: bool,
+}
+
+/// The final comparison of one node's table with the writes that a peer acknowledged.
+#[derive(Debug, Clone)]
+pub struct Replica {
+    pub node: usize,
+    pub origin: usize,
+    pub dataset: Dataset,
+    pub mismatches: Vec<Mismatch>,
 }

@@ -7,20 +7,28 @@
 //!
 //! A seed fixes the choices but not the timing, so a failure may need several runs to repeat.
 //!
-//! `ROUNDS=n FROM=seed JOBS=n` select a batch, and `UPDATER` the binary. `VERBOSE=1` also prints
-//! the commands of the rounds that pass.
+//! `ROUNDS=n FROM=seed` or `ONLY=seed,seed` select a batch, `JOBS` the rounds that run at once, and
+//! `UPDATER` the binary. `VERBOSE=1` also prints the commands of the rounds that pass, and
+//! `DESCRIBE=1` prints each seed's choices instead of running it.
 
+mod audit;
 mod checker;
 mod cli;
 mod client;
+mod dataset;
+mod disk;
 mod faults;
 mod history;
 mod lab;
 mod ledger;
 mod operator;
+mod population;
 pub mod processes;
+mod refusals;
 pub mod releases;
+mod requests;
 mod round;
+mod routes;
 mod script;
 mod workload;
 
@@ -43,9 +51,9 @@ const GOOD: Batch = Batch {
     ..RANDOM
 };
 
-/// A rollback without credentials, a good release while documents change, and a
-/// release that damages a live node while the login changes and a daemon is killed.
-const CI_SEEDS: [u64; 3] = [1, 3, 36];
+/// Three replicating nodes behind firewalls, a rollback on a full disk under slow requests, and a
+/// release that damages a live node without credentials.
+const CI_SEEDS: [u64; 3] = [0, 1, 28];
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root, nft, HAProxy and aegis-server: cargo xtask test --real"]

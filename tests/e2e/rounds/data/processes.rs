@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -39,14 +40,19 @@ fn all() -> Vec<Process> {
 /// Returns the live database on this directory. A rehearsal has the same arguments, but runs in
 /// another network namespace.
 pub fn database(data_dir: &Path) -> Option<i32> {
-    let network = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
+    database_in(data_dir, Path::new("/proc/self/ns/net"))
+}
+
+/// Returns the database that runs on this directory in the given network namespace.
+pub fn database_in(data_dir: &Path, namespace: &Path) -> Option<i32> {
+    let inode = |path: &Path| fs::metadata(path).map(|file| file.ino()).ok();
     let is_database = |process: &Process| {
         process.has_argument(data_dir.to_str().unwrap())
             && process
                 .arguments
                 .get(1)
                 .is_some_and(|first| first == "--host")
-            && network(&process.pid.to_string()) == network("self")
+            && inode(format!("/proc/{}/ns/net", process.pid).as_ref()) == inode(namespace)
     };
     all()
         .into_iter()
@@ -68,9 +74,9 @@ pub fn by_name() -> BTreeMap<String, (i32, bool)> {
     named.collect()
 }
 
-/// Returns the `data-helper` processes that are write listeners, or those that are not. A listener
+/// Returns a host's `data-helper` processes that are write listeners, or those that are not. A listener
 /// holds its firewall rules through an `nft` child process.
-pub fn helpers(listeners: bool) -> Vec<i32> {
+pub fn helpers(host: &Path, listeners: bool) -> Vec<i32> {
     let processes = all();
     let is_listener = |helper: &Process| {
         let mut children = processes.iter().filter(|child| child.parent == helper.pid);
@@ -78,7 +84,13 @@ pub fn helpers(listeners: bool) -> Vec<i32> {
     };
     let helpers = processes
         .iter()
-        .filter(|process| process.has_argument("data-helper"));
+        .filter(|process| process.has_argument("data-helper"))
+        .filter(|process| {
+            process
+                .arguments
+                .iter()
+                .any(|job| Path::new(job).starts_with(host))
+        });
     helpers
         .filter(|helper| is_listener(helper) == listeners)
         .map(|helper| helper.pid)

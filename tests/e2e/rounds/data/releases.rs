@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
 
-use super::client::Dataset;
+use super::dataset::Dataset;
 use super::script::{Reach, Release};
 use crate::real_aegis::{NEW, OLD, server_path};
 use crate::rounds::harness::hosts::run_tool;
@@ -42,7 +42,8 @@ pub struct Releases {
 }
 
 impl Releases {
-    pub fn build(release: Release, directory: &Path) -> Self {
+    /// `live_networks` are the inodes of the network namespaces that are not a rehearsal's.
+    pub fn build(release: Release, directory: &Path, live_networks: &[u64]) -> Self {
         let hook_library = build_hook_library(directory);
         let publish = |name: &str, version, binary: &[u8]| {
             let path = directory.join(name);
@@ -57,7 +58,7 @@ impl Releases {
         };
         let [old, new] = [OLD, NEW].map(|version| fs::read(server_path(version).unwrap()).unwrap());
         let crash_marker = directory.join("crashed");
-        let hooked = with_hook(&new, &start_hook(release, &crash_marker));
+        let hooked = with_hook(&new, &start_hook(release, &crash_marker, live_networks));
         let version = if release == Release::WrongVersion {
             WRONG_VERSION
         } else {
@@ -103,44 +104,31 @@ pub fn with_hook(binary: &[u8], code: &str) -> Vec<u8> {
 }
 
 /// Returns the shell code that runs before the server. If it fails, the server exits.
-fn start_hook(release: Release, crash_marker: &Path) -> String {
-    let overwrite = |dataset| {
-        let files = files(dataset);
+fn start_hook(release: Release, crash_marker: &Path, live_networks: &[u64]) -> String {
+    let overwrite = |dataset: Dataset| {
+        let files = dataset.files();
         format!("for file in {files}; do [ ! -f $file ] || echo damaged > $file; done")
     };
     let (reach, code) = match release {
         Release::Good | Release::WrongVersion => (Reach::Everywhere, "true".to_owned()),
         Release::CrashesAtStart(reach) => (reach, "false".to_owned()),
-        Release::CrashesLater(_) => (
-            Reach::Everywhere,
-            format!("[ ! -e {} ]", crash_marker.display()),
-        ),
+        Release::CrashesLater(_, reach) => (reach, format!("[ ! -e {} ]", crash_marker.display())),
         Release::Damages(dataset, reach) => (reach, overwrite(dataset)),
-        Release::Drops(dataset, reach) => (reach, format!("rm -rf {}", files(dataset))),
+        Release::Drops(dataset, reach) => (reach, format!("rm -rf {}", dataset.files())),
+        Release::Alters(dataset) => (
+            Reach::Everywhere,
+            format!("sed -i 's/ xxx/ yyy/g' {}", dataset.files()),
+        ),
         Release::DamagesAndExits(dataset) => {
             (Reach::LiveOnly, format!("{}; false", overwrite(dataset)))
         }
     };
-    let network = fs::read_link("/proc/self/ns/net").unwrap();
+    let networks = Vec::from_iter(live_networks.iter().map(u64::to_string)).join("|");
     let guard = match reach {
         Reach::Everywhere => String::new(),
-        Reach::LiveOnly => format!(
-            "[ \"$(readlink /proc/self/ns/net)\" = '{}' ] || exit 0",
-            network.display()
-        ),
+        Reach::LiveOnly => {
+            format!("case $(stat -Lc %i /proc/self/ns/net) in {networks}) ;; *) exit 0 ;; esac")
+        }
     };
     format!("PATH=/usr/bin:/bin; cd \"$DATA\" || exit 1\n{guard}\n{code}\n")
-}
-
-/// Returns a shell pattern for the dataset's files, relative to the data directory.
-fn files(dataset: Dataset) -> &'static str {
-    match dataset {
-        Dataset::Orders | Dataset::Jobs => "databases/default.json",
-        Dataset::Shop => "databases/shop.json",
-        Dataset::Keys => "kv_store.json",
-        Dataset::Documents => "documents/*",
-        Dataset::Graph => "graph_store.json",
-        Dataset::TimeSeries => "timeseries/*",
-        Dataset::Secrets => "vault/*",
-    }
 }

@@ -1,37 +1,33 @@
 //! Runs one round, inside its namespaces.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use aegis_updates_testbed::stage::WAIT_TIMEOUT;
-use aegis_updates_testbed::support::wait::wait_for;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::checker::Harms;
-use super::client::Dataset;
 use super::history::History;
-use super::lab::{self, Lab};
+use super::lab::Lab;
 use super::script::{Moment, Release, Script};
 use super::workload::{self, Workload};
-use super::{checker, cli, faults, operator};
+use super::{audit, checker, cli, faults, operator, population};
 use crate::real_aegis::OLD;
 use crate::rounds::harness::batch::Outcome;
 use crate::rounds::harness::timeline::{POLL_INTERVAL, Phase, Timeline};
 
-const STATUS_INTERVAL: Duration = Duration::from_secs(2);
+const STATUS_INTERVAL: Duration = Duration::from_secs(3);
 /// How long the clients write between the roll and the operator's next command.
-const PAUSE_AFTER_ROLL: Duration = Duration::from_secs(3);
+const PAUSE_AFTER_ROLL: Duration = Duration::from_millis(1_500);
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The state that the round's tasks share.
 pub struct Round {
     pub script: Script,
     pub lab: Lab,
-    /// One per node. Holding the lock pauses the node's clients.
-    pub workloads: Vec<tokio::sync::Mutex<Workload>>,
+    /// One per node.
+    pub workloads: Vec<Workload>,
     history: Mutex<History>,
     pub timeline: Timeline,
 }
@@ -52,8 +48,8 @@ impl Round {
         self.timeline.reach_phase(earliest).await;
         while self.timeline.phase() < latest {
             let node = match moment {
-                Moment::Soak => self.updated_node().await,
-                _ => self.unready_node().await,
+                Moment::Soak => self.updated_node(),
+                _ => self.unready_node(),
             };
             if let Some(node) = node {
                 return node;
@@ -63,26 +59,19 @@ impl Round {
         self.script.seed as usize % self.script.nodes
     }
 
-    pub async fn unready_node(&self) -> Option<usize> {
-        for node in 0..self.script.nodes {
-            if !lab::is_ready(node).await {
-                return Some(node);
-            }
-        }
-        None
+    pub fn unready_node(&self) -> Option<usize> {
+        self.workloads
+            .iter()
+            .position(|workload| !workload.is_in_rotation())
     }
 
-    async fn updated_node(&self) -> Option<usize> {
-        for node in 0..self.script.nodes {
-            if lab::is_ready(node).await
-                && lab::version(node)
-                    .await
-                    .is_some_and(|version| version != OLD)
-            {
-                return Some(node);
-            }
-        }
-        None
+    fn updated_node(&self) -> Option<usize> {
+        (0..self.script.nodes).find(|node| {
+            let history = self.history();
+            history
+                .last_audit(*node)
+                .is_some_and(|audit| audit.is_ready && audit.version != OLD)
+        })
     }
 }
 
@@ -90,15 +79,17 @@ pub async fn run(script: Script, directory: &Path) -> Outcome {
     let round = Arc::new(set_up(script, directory).await);
     let script = &round.script;
     let mut observers = JoinSet::new();
-    observers.spawn(poll_status(round.clone()));
+    let poller = tokio::spawn(poll_status(round.clone()));
     for node in 0..script.nodes {
-        observers.spawn(workload::run(round.clone(), node));
+        observers.spawn(audit::probe(round.clone(), node));
+        observers.spawn(audit::repeat(round.clone(), node));
+        workload::spawn(&round, node, &mut observers);
     }
     let mut disturbances = JoinSet::new();
     for fault in &script.faults {
         disturbances.spawn(faults::inject(round.clone(), *fault));
     }
-    if let Release::CrashesLater(moment) = script.release {
+    if let Release::CrashesLater(moment, _) = script.release {
         disturbances.spawn(faults::crash_release(round.clone(), moment));
     }
     let interruption = script
@@ -120,17 +111,24 @@ pub async fn run(script: Script, directory: &Path) -> Outcome {
     round.timeline.enter(Phase::Ended);
     observers.join_all().await;
 
-    audit_finally(&round).await;
+    poller.abort();
+    cli::read_quarantine(&round).await;
+    if round.history().dead_end.is_none() {
+        audit::finish(&round).await;
+    }
     let history = round.history();
     outcome(script, &history, checker::check(script, &history))
 }
 
 async fn set_up(script: Script, directory: &Path) -> Round {
-    let workloads = (0..script.nodes).map(|node| Workload::new(&script, node).into());
+    let timeline = Timeline::start();
+    let lab = Lab::start(&script, directory).await;
+    let workloads =
+        (0..script.nodes).map(|node| Workload::new(&script, node, lab.database_address(node)));
     let round = Round {
-        timeline: Timeline::start(),
+        timeline,
         workloads: workloads.collect(),
-        lab: Lab::start(&script, directory).await,
+        lab,
         script,
         history: Mutex::default(),
     };
@@ -146,9 +144,7 @@ async fn set_up(script: Script, directory: &Path) -> Round {
         );
         sleep(3 * POLL_INTERVAL).await;
     }
-    for workload in &round.workloads {
-        workload.lock().await.populate(&round).await;
-    }
+    population::populate(&round).await;
     round
 }
 
@@ -156,47 +152,6 @@ async fn poll_status(round: Arc<Round>) {
     while round.timeline.phase() < Phase::Ended {
         cli::status(&round).await;
         sleep(STATUS_INTERVAL).await;
-    }
-}
-
-async fn audit_finally(round: &Round) {
-    let is_healthy = round.history().dead_end.is_none();
-    let mut replicated_orders = BTreeSet::new();
-    for workload in &round.workloads {
-        let mut workload = workload.lock().await;
-        if is_healthy {
-            let audit = async || workload.audit(round).await.filter(|audit| audit.is_ready);
-            wait_for(WAIT_TIMEOUT, "a healthy node can be read", audit).await;
-        }
-        replicated_orders.append(&mut workload.replicated_orders);
-    }
-    // Aegis loses replicated writes to a node that is stalled or down, and the updater prevents
-    // that only during a planned restart.
-    let script = &round.script;
-    if !(is_healthy
-        && script.replicates()
-        && script.release == Release::Good
-        && script.faults.is_empty())
-    {
-        return;
-    }
-    // Replication is asynchronous.
-    sleep(Duration::from_secs(2)).await;
-    for (node, workload) in round.workloads.iter().enumerate() {
-        let stored = workload
-            .lock()
-            .await
-            .client
-            .read(Dataset::Orders)
-            .await
-            .unwrap();
-        let missing = replicated_orders
-            .iter()
-            .filter(|id| !stored.contains_key(id))
-            .count();
-        if missing > 0 {
-            round.history().missing_replicas.insert(node, missing);
-        }
     }
 }
 
@@ -213,9 +168,35 @@ fn outcome(script: &Script, history: &History, harms: Harms) -> Outcome {
     if !history.reported_losses.is_empty() {
         covered.push("ReportedLoss".to_owned());
     }
-    let faults = history.injected.iter().cloned().collect();
+    covered.push(format!("{:?}", script.file_system));
+    covered.extend(script.features.iter().map(|feature| format!("{feature:?}")));
+    covered.extend(script.unsaved.map(|cause| format!("{cause:?}")));
+    let events = [
+        ("ReplicasCompared", !history.replicas.is_empty()),
+        (
+            "ReplicasDiffered",
+            history
+                .replicas
+                .iter()
+                .any(|replica| !replica.mismatches.is_empty()),
+        ),
+        ("RefusalAudited", !history.refusals.is_empty()),
+        ("Crashed", history.crash.is_some()),
+    ];
+    covered.extend(
+        events
+            .iter()
+            .filter(|(_, happened)| *happened)
+            .map(|(name, _)| name.to_string()),
+    );
+    let injected = script
+        .faults
+        .iter()
+        .filter(|fault| history.has_fault(&[fault.kind]));
+    let faults = injected.map(|fault| format!("{:?}", fault.kind)).collect();
     Outcome {
         harms: harms
+            .0
             .into_iter()
             .map(|(harm, example)| (format!("{harm:?}"), example))
             .collect(),

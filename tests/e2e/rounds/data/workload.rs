@@ -1,207 +1,196 @@
-//! The clients of one node. They take turns, so an audit never overlaps a write to its records.
+//! The clients that write to one node, concurrently.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use aegis_updates_testbed::simulation::random::Random;
+use tokio::sync::{Mutex, MutexGuard};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::client::{Client, Dataset, Write};
-use super::history::Audit;
-use super::lab;
-use super::ledger::Ledger;
+use super::client::Client;
+use super::dataset::Dataset;
+use super::ledger::{Ledger, Write};
+use super::requests;
 use super::round::Round;
-use super::script::{Script, pick};
-use crate::rounds::harness::hosts::name;
-use crate::rounds::harness::timeline::Phase;
+use super::script::{Feature, Script, pick};
+use crate::real_aegis::NEW;
+use crate::rounds::harness::timeline::{POLL_INTERVAL, Phase};
 
-const WRITE_INTERVAL: Duration = Duration::from_millis(120);
-const AUDIT_INTERVAL: Duration = Duration::from_secs(1);
-/// Aegis accepts 100 replicated statements a minute, and a node has two peers.
-const REPLICATED_WRITE_INTERVAL: Duration = Duration::from_millis(1_500);
-const INITIAL_RECORDS: usize = 8;
-/// The share of turns that also write a secret, which is about that of any other dataset.
-const SECRET_WRITE_PERCENT: u64 = 15;
+/// Each client's datasets, and its pause between writes in milliseconds.
+pub const CLIENTS: [(&[Dataset], u64); 7] = [
+    // Aegis accepts 100 replicated statements a minute, and a node has two peers.
+    (&[Dataset::Orders, Dataset::Shop], 1_500),
+    (&[Dataset::Jobs, Dataset::Accounts], 530),
+    (&[Dataset::Keys], 610),
+    (&[Dataset::Documents], 670),
+    // Two clients would garble the graph's file at unknown times. `Unsaved` covers that state.
+    (&[Dataset::Graph, Dataset::Edges], 710),
+    (&[Dataset::TimeSeries], 730),
+    (&[Dataset::Secrets, Dataset::Roles, Dataset::Consent], 430),
+];
 
 pub struct Workload {
-    node: usize,
     pub client: Client,
-    random: Random,
-    /// A separate stream, so that a seed draws the same other writes with and without secrets.
-    secret_random: Random,
-    ledgers: BTreeMap<Dataset, Ledger>,
-    /// The last ID or value that was used. The nodes' ranges do not overlap.
-    counter: u64,
-    last_sql_write: Duration,
-    last_audit: Option<Audit>,
-    /// Orders that were inserted through the balancer and never changed, so every peer must have
-    /// them. Aegis can reorder the replication of several writes to one row.
-    pub replicated_orders: BTreeSet<u64>,
+    /// A write or a reading holds its dataset's lock, so that the two never overlap.
+    pub ledgers: BTreeMap<Dataset, Mutex<Ledger>>,
+    /// The result of the load balancer's last probe.
+    pub is_in_rotation: AtomicBool,
+    /// The next ID or value. The nodes' ranges do not overlap.
+    counter: AtomicU64,
 }
 
 impl Workload {
-    pub fn new(script: &Script, node: usize) -> Self {
-        let counter = (node as u64 + 1) * 1_000_000;
-        let mut streams = Random::new(script.seed + counter);
+    pub fn new(script: &Script, node: usize, address: String) -> Self {
+        let datasets = script.datasets().into_iter();
         Self {
-            node,
-            client: Client::new(node, lab::database_address(node)),
-            random: streams.split(),
-            secret_random: streams.split(),
-            ledgers: BTreeMap::new(),
-            counter,
-            last_sql_write: Duration::ZERO,
-            last_audit: None,
-            replicated_orders: BTreeSet::new(),
+            client: Client::new(address),
+            ledgers: datasets
+                .map(|dataset| (dataset, Mutex::default()))
+                .collect(),
+            is_in_rotation: AtomicBool::new(true),
+            counter: AtomicU64::new((node as u64 + 1) * 1_000_000),
         }
     }
 
-    /// Creates and fills the datasets. These writes are not replicated, because they would exceed
-    /// the peers' rate limit.
-    pub async fn populate(&mut self, round: &Round) {
-        self.client
-            .create_datasets(round.script.nodes)
-            .await
-            .unwrap();
-        let secrets = round.script.uses_secrets().then_some(Dataset::Secrets);
-        for dataset in Dataset::STORED.into_iter().chain(secrets) {
-            let count = if dataset == Dataset::Jobs {
-                1
-            } else {
-                INITIAL_RECORDS
-            };
-            for _ in 0..count {
-                self.counter += 1;
-                let is_written = self
-                    .write(dataset, self.counter, Write::Insert(self.counter))
-                    .await;
-                assert!(is_written, "cannot fill {dataset:?}");
-            }
-        }
-        self.client.replicate = true;
-        let audit = self.audit(round).await.expect("cannot read the datasets");
-        assert_eq!(audit.discrepancies, BTreeMap::new());
+    pub fn is_in_rotation(&self) -> bool {
+        self.is_in_rotation.load(Ordering::Relaxed)
     }
 
-    /// Reads every dataset and adds the result to the history, unless the node did not respond.
-    pub async fn audit(&mut self, round: &Round) -> Option<Audit> {
-        let (node, started) = (self.node, round.timeline.now());
-        let was_ready = lab::is_ready(node).await;
-        let version = lab::version(node).await?;
-        let mut discrepancies = BTreeMap::new();
+    pub fn next_number(&self) -> u64 {
+        self.counter.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Waits for the writes in flight, and pauses the clients until the result is dropped.
+    pub async fn pause(&self) -> Vec<(Dataset, MutexGuard<'_, Ledger>)> {
+        let mut ledgers = Vec::new();
         for (dataset, ledger) in &self.ledgers {
-            let stored = self.client.read(*dataset).await?;
-            discrepancies.extend(ledger.compare(&stored).map(|found| (*dataset, found)));
+            ledgers.push((*dataset, ledger.lock().await));
         }
-        let audit = Audit {
-            is_ready: was_ready && lab::is_ready(node).await,
-            started,
-            ended: round.timeline.now(),
-            node,
-            version,
-            discrepancies,
-        };
-        if self.last_audit.as_ref().map(summarize) != Some(summarize(&audit)) {
-            round.timeline.log(summarize(&audit));
-        }
-        round.history().audits.push(audit.clone());
-        self.last_audit = Some(audit.clone());
-        Some(audit)
+        ledgers
     }
 
-    async fn take_turn(&mut self, round: &Round) {
-        let is_ready = lab::is_ready(self.node).await;
-        // Audit a node as soon as it is back in rotation, before a write can hide a loss.
-        let is_audit_due = self.last_audit.as_ref().is_none_or(|last| {
-            round.timeline.now() > last.ended + AUDIT_INTERVAL || (is_ready && !last.is_ready)
-        });
-        if is_audit_due && self.audit(round).await.is_some() {
-            return;
+    fn choose_write(&self, dataset: Dataset, ledger: &Ledger, random: &mut Random) -> (u64, Write) {
+        let (number, ids) = (self.next_number(), ledger.writable_ids());
+        // Half of the first records never change, so that no write can hide their loss.
+        let changeable = ids.get(dataset.initial_records() / 2..).unwrap_or_default();
+        // Successive writes to one row show whether a peer applies them in order.
+        if let Some(newest) = changeable.last()
+            && dataset.is_replicated()
+            && random.percent(40)
+        {
+            return (*newest, Write::Update(number));
         }
-        if is_ready || round.script.direct_clients {
-            self.write_at_random(round).await;
-            if round.script.uses_secrets() && self.secret_random.percent(SECRET_WRITE_PERCENT) {
-                self.write_secret().await;
-            }
+        match (random.pick(changeable), random.between(0, 2)) {
+            (Some(id), _) if dataset == Dataset::Jobs => (*id, Write::Delete),
+            (Some(id), 0) if ids.len() > dataset.initial_records() => (*id, Write::Delete),
+            (Some(id), 1) => (*id, Write::Update(number)),
+            _ => (number, Write::Insert(number)),
         }
-    }
-
-    async fn write_at_random(&mut self, round: &Round) {
-        let dataset = pick(&mut self.random, &Dataset::STORED);
-        if dataset == Dataset::Documents && !round.script.documents_change {
-            return;
-        }
-        if dataset.model() == "sql" && round.script.nodes > 1 {
-            if round.timeline.now() < self.last_sql_write + REPLICATED_WRITE_INTERVAL {
-                return;
-            }
-            self.last_sql_write = round.timeline.now();
-        }
-        self.counter += 1;
-        let ids = self.ledgers[&dataset].writable_ids();
-        let existing = self.random.pick(&ids).copied();
-        let (id, write) = match (dataset, existing, self.random.between(0, 9)) {
-            (Dataset::Jobs, Some(id), _) => (id, Write::Delete),
-            (Dataset::TimeSeries, ..) | (_, None, _) | (_, _, 0..=4) => {
-                (self.counter, Write::Insert(self.counter))
-            }
-            // Aegis 0.3.0 does not compress a smaller collection. A rollback that needed consent
-            // would then lose nothing.
-            (Dataset::Documents, Some(id), _) if ids.len() <= INITIAL_RECORDS => {
-                (id, Write::Update(self.counter))
-            }
-            (Dataset::Graph, Some(id), _) | (_, Some(id), 5..=7) => (id, Write::Delete),
-            (_, Some(id), _) => (id, Write::Update(self.counter)),
-        };
-        self.replicated_orders.remove(&id);
-        let is_new_order = dataset == Dataset::Orders && matches!(write, Write::Insert(_));
-        if self.write(dataset, id, write).await && is_new_order && lab::is_ready(self.node).await {
-            self.replicated_orders.insert(id);
-        }
-    }
-
-    /// Keeps the number of secrets steady, because an audit reads each with a request of its own.
-    async fn write_secret(&mut self) {
-        self.counter += 1;
-        let ids = self.ledgers[&Dataset::Secrets].writable_ids();
-        let is_update = self.secret_random.percent(30);
-        let (id, write) = match self.secret_random.pick(&ids).copied() {
-            Some(id) if is_update => (id, Write::Update(self.counter)),
-            Some(id) if ids.len() > INITIAL_RECORDS => (id, Write::Delete),
-            _ => (self.counter, Write::Insert(self.counter)),
-        };
-        self.write(Dataset::Secrets, id, write).await;
-    }
-
-    /// Returns whether the write was acknowledged.
-    async fn write(&mut self, dataset: Dataset, id: u64, write: Write) -> bool {
-        let result = self.client.write(dataset, id, write).await;
-        self.ledgers
-            .entry(dataset)
-            .or_default()
-            .record(id, write, result);
-        result.is_ok()
     }
 }
 
-/// Runs the node's clients until the round ends.
-pub async fn run(round: Arc<Round>, node: usize) {
+/// Starts the node's clients, which run until the round ends.
+pub fn spawn(round: &Arc<Round>, node: usize, tasks: &mut JoinSet<()>) {
+    let script = &round.script;
+    let mut streams = Random::new(script.seed + round.workloads[node].next_number());
+    for (datasets, pause) in CLIENTS {
+        let datasets = Vec::from_iter(
+            datasets
+                .iter()
+                .copied()
+                .filter(|dataset| script.changes(*dataset)),
+        );
+        if !datasets.is_empty() {
+            let pause = Duration::from_millis(pause);
+            tasks.spawn(run_client(
+                round.clone(),
+                node,
+                datasets,
+                pause,
+                streams.split(),
+            ));
+        }
+    }
+    if script.has(Feature::LongStatements) {
+        tasks.spawn(send_long_statements(round.clone(), node, streams.split()));
+    }
+    if script.has(Feature::CompressedSeries) {
+        tasks.spawn(compress_after_update(round.clone(), node));
+    }
+}
+
+async fn run_client(
+    round: Arc<Round>,
+    node: usize,
+    datasets: Vec<Dataset>,
+    pause: Duration,
+    mut random: Random,
+) {
+    let is_slow = datasets == [Dataset::Keys] && round.script.has(Feature::SlowUploads);
     while round.timeline.phase() < Phase::Ended {
-        round.workloads[node].lock().await.take_turn(&round).await;
-        sleep(WRITE_INTERVAL).await;
+        if round.workloads[node].is_in_rotation() || round.script.has(Feature::DirectClients) {
+            let dataset = pick(&mut random, &datasets);
+            write_once(&round, node, dataset, is_slow, &mut random).await;
+        }
+        sleep(if is_slow { POLL_INTERVAL } else { pause }).await;
     }
 }
 
-fn summarize(audit: &Audit) -> String {
-    let rotation = if audit.is_ready { "ready" } else { "not ready" };
-    let data = match Vec::from_iter(audit.discrepancies.keys()) {
-        datasets if datasets.is_empty() => "has all its data".to_owned(),
-        datasets => format!("lacks writes to {datasets:?}"),
+async fn write_once(
+    round: &Round,
+    node: usize,
+    dataset: Dataset,
+    is_slow: bool,
+    random: &mut Random,
+) -> Option<()> {
+    let workload = &round.workloads[node];
+    let mut ledger = workload.ledgers[&dataset].lock().await;
+    let (id, write) = workload.choose_write(dataset, &ledger, random);
+    let mut key = id.to_string();
+    if (dataset, write) == (Dataset::Graph, Write::Delete) {
+        key = workload.client.graph_node_id(&key).await?;
+    }
+    let request = requests::write(dataset, &key, write, random.next())?;
+    let result = if is_slow && write != Write::Delete {
+        workload.client.upload(&request).await
+    } else {
+        workload.client.change(&request).await
     };
-    format!(
-        "{} on {} is {rotation} and {data}",
-        name(audit.node),
-        audit.version
-    )
+    ledger.record(id, write, round.timeline.now(), result);
+    result.ok()
+}
+
+/// Starts a long statement whenever the node leaves the rotation. At other times, it would only
+/// cost processor time.
+async fn send_long_statements(round: Arc<Round>, node: usize, mut random: Random) {
+    let workload = &round.workloads[node];
+    while round.timeline.phase() < Phase::Ended {
+        let was_in_rotation = workload.is_in_rotation();
+        sleep(POLL_INTERVAL / 2).await;
+        if was_in_rotation && !workload.is_in_rotation() {
+            let mut ledger = workload.ledgers[&Dataset::Jobs].lock().await;
+            let (id, write) = workload.choose_write(Dataset::Jobs, &ledger, &mut random);
+            let request = requests::long_statement(&id.to_string(), write);
+            let result = workload.client.change(&request).await;
+            ledger.record(id, write, round.timeline.now(), result);
+        }
+    }
+}
+
+async fn compress_after_update(round: Arc<Round>, node: usize) {
+    let workload = &round.workloads[node];
+    while round.timeline.phase() < Phase::Ended {
+        sleep(5 * POLL_INTERVAL).await;
+        if workload.is_in_rotation()
+            && workload.client.version().await.as_deref() == Some(NEW)
+            && workload.client.change(&requests::compress()).await.is_ok()
+        {
+            return round
+                .timeline
+                .log("a client compressed the time series".to_owned());
+        }
+    }
 }

@@ -64,10 +64,7 @@ pub fn from_text(text: &str, context: &str, fixed_version: &str) -> Vec<String> 
 
 /// Returns the failed command with the flag that its output says to add.
 pub fn amend(run: &CommandRun) -> Option<String> {
-    let takes_flags = ["roll", "rollback", "restart"]
-        .iter()
-        .any(|subcommand| run.is(subcommand));
-    if run.exit_code == 0 || !takes_flags {
+    if run.exit_code == 0 || !run.starts_plan() {
         return None;
     }
     let words = run

@@ -77,6 +77,12 @@ impl Job {
 
 /// Runs the rounds, and panics if any found harm.
 pub async fn run(batch: Batch, seeds: Vec<u64>) {
+    if std::env::var_os("DESCRIBE").is_some() {
+        for seed in seeds {
+            println!("seed {seed}: {}", (batch.describe)(seed));
+        }
+        return;
+    }
     let started = Instant::now();
     let slots = Arc::new(Semaphore::new(
         env_number("JOBS").unwrap_or(DEFAULT_JOBS) as usize
@@ -92,9 +98,10 @@ pub async fn run(batch: Batch, seeds: Vec<u64>) {
     }
     let outcomes = BTreeMap::from_iter(rounds.join_all().await);
     let failed = outcomes
-        .values()
-        .filter(|outcome| !outcome.harms.is_empty())
-        .count();
+        .iter()
+        .filter(|(_, outcome)| !outcome.harms.is_empty());
+    let failed_seeds = Vec::from_iter(failed.map(|(seed, _)| seed.to_string()));
+    let failed = failed_seeds.len();
     let mut seeds_by_harm = BTreeMap::<&String, Vec<u64>>::new();
     for (seed, outcome) in &outcomes {
         for harm in outcome.harms.keys() {
@@ -103,6 +110,12 @@ pub async fn run(batch: Batch, seeds: Vec<u64>) {
     }
     for (harm, seeds) in seeds_by_harm {
         println!("{harm}: seeds {seeds:?}");
+    }
+    if failed > 0 {
+        println!(
+            "to repeat the failed rounds: ONLY={}",
+            failed_seeds.join(",")
+        );
     }
     // `cargo xtask suites` parses this line.
     println!(
@@ -144,7 +157,7 @@ async fn run_and_print(batch: Batch, seed: u64) -> Outcome {
         );
     }
     for (harm, example) in &outcome.harms {
-        text += &format!("  {harm}: {example}\n");
+        text += &format!("  harm {harm}: {example}\n");
     }
     if has_failed {
         let (kept, suite) = (isolation::keep(directory).await, batch.suite);
@@ -166,6 +179,10 @@ fn tally<'a>(names: impl Iterator<Item = &'a String>) -> String {
 }
 
 pub fn seeds_from_environment(default_count: u64) -> Vec<u64> {
+    if let Ok(list) = std::env::var("ONLY") {
+        let parse = |seed: &str| seed.parse().expect("ONLY takes seeds, separated by commas");
+        return list.split(',').map(parse).collect();
+    }
     let from = env_number("FROM").unwrap_or(0);
     (from..from + env_number("ROUNDS").unwrap_or(default_count)).collect()
 }

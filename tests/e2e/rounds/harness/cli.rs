@@ -61,9 +61,32 @@ pub struct CommandRun {
 
 impl CommandRun {
     pub fn accepted_models(&self) -> Vec<&str> {
-        let lists = self.line.split("--accept-loss ").skip(1);
-        let lists = lists.filter_map(|rest| rest.split(' ').next());
+        self.values_of("--accept-loss")
+    }
+
+    /// Returns the comma-separated values of every occurrence of the flag.
+    pub fn values_of(&self, flag: &str) -> Vec<&str> {
+        let lists = self.line.split(flag).skip(1);
+        let lists = lists.filter_map(|rest| rest.split_whitespace().next());
         lists.flat_map(|list| list.split(',')).collect()
+    }
+
+    pub fn starts_plan(&self) -> bool {
+        self.is("roll") || self.is("rollback") || self.is("restart")
+    }
+
+    /// Whether the exit code means that the command had no effect.
+    pub fn is_rejected(&self) -> bool {
+        matches!(self.exit_code, 2..=4)
+    }
+
+    pub fn skips_rehearsal(&self) -> bool {
+        self.line.contains("--skip-rehearsal")
+    }
+
+    pub fn lacks_space(&self) -> bool {
+        let mut words = self.output.split(|c: char| !c.is_alphabetic());
+        self.exit_code != 0 && words.any(|word| matches!(word, "space" | "free"))
     }
 
     pub fn is(&self, subcommand: &str) -> bool {

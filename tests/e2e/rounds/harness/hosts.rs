@@ -10,6 +10,8 @@ use std::sync::Mutex;
 use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT};
 use aegis_updates_testbed::support::wait::wait_for;
 
+use super::network;
+
 // The ports of the first node. Each further node adds one.
 const API_PORT: usize = 26_461;
 pub const MEMBER_PORT: usize = 26_471;
@@ -19,6 +21,7 @@ const AGENT_CHECK_PORT: usize = 26_491;
 pub struct Hosts {
     pub directory: PathBuf,
     has_groups: bool,
+    has_networks: bool,
     daemons: Mutex<BTreeMap<usize, Child>>,
 }
 
@@ -27,6 +30,7 @@ impl Hosts {
         Self {
             directory: directory.to_owned(),
             has_groups: false,
+            has_networks: false,
             daemons: Mutex::default(),
         }
     }
@@ -39,11 +43,63 @@ impl Hosts {
         }
     }
 
+    /// Gives each host its own network namespace and address.
+    pub fn with_networks(directory: &Path, nodes: usize) -> Self {
+        let hosts = Self {
+            has_networks: true,
+            ..Self::new(directory)
+        };
+        network::create_bridge();
+        for node in 0..nodes {
+            network::attach(node, &hosts.namespace(node));
+        }
+        hosts
+    }
+
+    /// Returns the file of the host's network namespace.
+    pub fn namespace(&self, node: usize) -> PathBuf {
+        if self.has_networks {
+            self.host(node).join("network")
+        } else {
+            "/proc/self/ns/net".into()
+        }
+    }
+
+    pub fn ip(&self, node: usize) -> String {
+        if self.has_networks {
+            network::ip(node)
+        } else {
+            "127.0.0.1".to_owned()
+        }
+    }
+
+    pub fn address(&self, first_port: usize, node: usize) -> String {
+        format!("{}:{}", self.ip(node), first_port + node)
+    }
+
+    pub fn nft(&self, node: usize, rules: &str) {
+        let status = self.command(node, "nft".as_ref()).arg(rules).status();
+        assert!(status.unwrap().success(), "nft rejected {rules}");
+    }
+
+    /// Returns a command that runs in the host's network.
+    fn command(&self, node: usize, program: &Path) -> Command {
+        if !self.has_networks {
+            return Command::new(program);
+        }
+        let mut command = Command::new("nsenter");
+        command
+            .arg(format!("--net={}", self.namespace(node).display()))
+            .arg(program);
+        command
+    }
+
     /// Returns the node's configuration, without `[database]`.
     pub fn config(&self, node: usize) -> String {
         let (root, name) = (self.directory.display(), name(node));
-        let [api, members, probes, agent_check] =
-            [API_PORT, MEMBER_PORT, PROBE_PORT, AGENT_CHECK_PORT].map(|port| address(port, node));
+        let api = format!("127.0.0.1:{}", API_PORT + node);
+        let [members, probes, agent_check] =
+            [MEMBER_PORT, PROBE_PORT, AGENT_CHECK_PORT].map(|port| self.address(port, node));
         format!(
             r#"[node]
 name = "{name}"
@@ -62,7 +118,11 @@ agent_check = "{agent_check}"
 
     /// Returns a command that runs the CLI on the first host.
     pub fn cli(&self) -> tokio::process::Command {
-        let mut command = tokio::process::Command::new(stage::updater());
+        self.cli_in_network(0)
+    }
+
+    fn cli_in_network(&self, node: usize) -> tokio::process::Command {
+        let mut command = tokio::process::Command::from(self.command(node, &stage::updater()));
         command
             .env(
                 "AEGIS_UPDATES_CONTROL_SOCKET",
@@ -78,7 +138,7 @@ agent_check = "{agent_check}"
             .create(true)
             .append(true)
             .open(self.host(node).join("daemon.log"));
-        let mut command = Command::new(stage::updater());
+        let mut command = self.command(node, &stage::updater());
         command
             .args(["serve", "--config"])
             .arg(self.host(node).join("config.toml"));
@@ -107,7 +167,7 @@ agent_check = "{agent_check}"
 
     /// Creates the cluster on the first node, and joins it on the others.
     pub async fn enroll(&self, node: usize) {
-        let mut command = self.cli();
+        let mut command = self.cli_in_network(node);
         if node == 0 {
             command.args(["cluster", "init"]);
         } else {
@@ -148,10 +208,6 @@ pub fn group(node: usize) -> u32 {
 
 pub fn name(node: usize) -> String {
     format!("n{}", node + 1)
-}
-
-pub fn address(first_port: usize, node: usize) -> String {
-    format!("127.0.0.1:{}", first_port + node)
 }
 
 pub fn run_tool(program: &str, arguments: &[&str]) {

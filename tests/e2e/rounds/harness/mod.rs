@@ -5,5 +5,6 @@ pub mod batch;
 pub mod cli;
 pub mod hosts;
 pub mod isolation;
+pub mod network;
 pub mod recovery;
 pub mod timeline;

@@ -1,0 +1,66 @@
+//! Finds the harm in a round's history. It uses only what clients and the operator could see.
+
+mod consent;
+mod losses;
+mod plans;
+mod replicas;
+mod tests;
+
+use std::collections::BTreeMap;
+
+use super::history::History;
+use super::script::Script;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Harm {
+    // Acknowledged writes are gone at the end, with no excuse. The kind names what preceded the loss.
+    LostInRequestedRollback,
+    LostInAutomaticRollback,
+    /// The release damaged data, and a retry or a replacement plan came before the recovery.
+    LostAfterRetry,
+    LostInUpdate,
+
+    /// A restart lost records that the files never held, and the plan did not ask for consent.
+    UnsavedRecordsLost,
+    /// The roll left the database without the space to save its records.
+    DiskFilled,
+    ServedWithMissingData,
+    StatusOkWithMissingData,
+    /// A node's rows differ from the writes that a peer acknowledged.
+    ReplicatedRowsLost,
+    /// The same, for writes after the release crashed on that node.
+    ReplicatedRowsLostInCrash,
+    /// A plan was refused for a loss that a restart by hand does not cause.
+    NeedlessRefusal,
+    /// The operator had to accept a loss that did not happen.
+    NeedlessConsent,
+    /// A rollback asked to discard intact documents instead of converting them.
+    NotConverted,
+    /// A plan with a good release failed without a fault.
+    GoodPlanFailed,
+    GoodReleaseQuarantined,
+    /// `status` reported a loss that nothing could have caused.
+    FalseAlarm,
+    BadReleasePassed,
+    /// Following the advice did not lead to a healthy cluster on one version.
+    DeadEnd,
+}
+
+/// The first example of each kind of harm.
+#[derive(Debug, Default)]
+pub struct Harms(pub BTreeMap<Harm, String>);
+
+impl Harms {
+    fn report(&mut self, harm: Harm, example: String) {
+        self.0.entry(harm).or_insert(example);
+    }
+}
+
+pub fn check(script: &Script, history: &History) -> Harms {
+    let mut harms = Harms::default();
+    losses::check(script, history, &mut harms);
+    replicas::check(script, history, &mut harms);
+    consent::check(script, history, &mut harms);
+    plans::check(script, history, &mut harms);
+    harms
+}
