@@ -3,6 +3,8 @@
 //! Each test starts one real Aegis server and no daemon. A stub server returns the responses that
 //! Aegis cannot be made to return on demand.
 
+mod renewal;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
