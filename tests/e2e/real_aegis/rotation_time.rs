@@ -4,12 +4,12 @@
 
 mod conversion;
 pub(super) mod data;
+mod profile;
 mod script;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::releases::Release;
@@ -18,6 +18,7 @@ use aegis_updates_testbed::timings::Timings;
 use futures_util::future::{join, join_all};
 use tokio::time::{Instant, sleep, timeout};
 
+use self::profile::{record_effects, record_steps};
 use super::traffic::{Client, Model, Traffic};
 use super::{NEW, OLD, assert_nothing_missing, prebuilt_server, seed};
 use crate::balancers::haproxy::ShippedHaproxy;
@@ -75,6 +76,11 @@ async fn measure(size: Size, rounds: u64) {
         script::run(size, &old, &new, &mut samples).await;
     }
     print_medians(&format!("away {size:?}"), &samples);
+    for name in ["roll", "rollback"] {
+        let [ours, script] =
+            [name, &format!("{name}_copying")].map(|it| median(samples[it].clone()) as f64);
+        println!("measure away {size:?}: {name}_ratio={:.2}", ours / script);
+    }
 }
 
 fn print_medians(benchmark: &str, samples: &Samples) {
@@ -159,9 +165,11 @@ async fn roll_and_roll_back(size: Size, old: &Release, new: &Release, samples: &
     let rollback = vec!["--yes", "rollback"];
     for (name, version, arguments) in [("roll", NEW, roll), ("rollback", OLD, rollback)] {
         data::wait_until_idle(data::database_pid(&cluster.hosts[0])).await;
+        let began = jiff::Timestamp::now();
         let update = run_cli_ok(&cluster, "n1", &arguments);
         time_update(&balancer, updated, version, name, update, samples).await;
         record_steps(&mut journal, name, samples).await;
+        record_effects(&cluster, began, name, samples);
     }
     traffic.finish(&mut written).await;
     if size == Size::Large {
@@ -170,20 +178,4 @@ async fn roll_and_roll_back(size: Size, old: &Release, new: &Release, samples: &
         written.remove(&Model::Sql);
     }
     assert_nothing_missing(&nodes, &written, "after the rollback").await;
-}
-
-/// Records the steps since the journal was last read. Each lasts until its node enters the next one.
-async fn record_steps(journal: &mut Journal, name: &str, samples: &mut Samples) {
-    let first_new = journal.fetch_new().await.unwrap();
-    let mut current_steps = BTreeMap::new();
-    for record in &journal.records[first_new..] {
-        if let Fact::StepEntered { node, step, .. } = &record.fact
-            && let Some((previous, since_ms)) = current_steps.insert(node, (step, record.at_ms))
-        {
-            samples
-                .entry(format!("{name}_step_{previous:?}"))
-                .or_default()
-                .push(record.at_ms - since_ms);
-        }
-    }
 }

@@ -1,0 +1,61 @@
+//! Breaks a plan's time down into its steps, and into the effects that the hosts ran in them.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::journal::Journal;
+use jiff::Timestamp;
+use serde_json::Value;
+
+use super::Samples;
+
+/// Records the steps since the journal was last read. Each lasts until its node enters the next one.
+pub(super) async fn record_steps(journal: &mut Journal, name: &str, samples: &mut Samples) {
+    let first_new = journal.fetch_new().await.unwrap();
+    let mut current_steps = BTreeMap::new();
+    for record in &journal.records[first_new..] {
+        if let Fact::StepEntered { node, step, .. } = &record.fact
+            && let Some((previous, since_ms)) = current_steps.insert(node, (step, record.at_ms))
+        {
+            samples
+                .entry(format!("{name}_step_{previous:?}"))
+                .or_default()
+                .push(record.at_ms - since_ms);
+        }
+    }
+}
+
+/// Records how long each effect took according to the daemons' logs, and the wait that preceded it.
+/// The wait before `compare_data` is the database's start and the first health probes.
+pub(super) fn record_effects(
+    cluster: &Cluster,
+    since: Timestamp,
+    name: &str,
+    samples: &mut Samples,
+) {
+    for host in &cluster.hosts {
+        let log = fs::read_to_string(host.daemon_log()).unwrap();
+        let mut previous = since;
+        for line in log.lines().flat_map(serde_json::from_str::<Value>) {
+            let Some(effect) = line["fields"]["act"].as_str() else {
+                continue;
+            };
+            let at: Timestamp = line["timestamp"].as_str().unwrap().parse().unwrap();
+            let Ok(ms) = u64::try_from(at.duration_since(previous).as_millis()) else {
+                continue;
+            };
+            let kind = if line["fields"]["message"] == "acting" {
+                "wait_before"
+            } else {
+                "effect"
+            };
+            samples
+                .entry(format!("{name}_{kind}_{effect}"))
+                .or_default()
+                .push(ms);
+            previous = at;
+        }
+    }
+}
