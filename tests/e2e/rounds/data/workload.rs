@@ -75,18 +75,16 @@ impl Workload {
     fn choose_write(&self, dataset: Dataset, ledger: &Ledger, random: &mut Random) -> (u64, Write) {
         let (number, ids) = (self.next_number(), ledger.writable_ids());
         // Half of the first records never change, so that no write can hide their loss.
-        let changeable = ids.get(dataset.initial_records() / 2..).unwrap_or_default();
-        // Successive writes to one row show whether a peer applies them in order.
-        if let Some(newest) = changeable.last()
-            && dataset.is_replicated()
-            && random.percent(40)
-        {
-            return (*newest, Write::Update(number));
+        let mut changeable = ids.get(dataset.initial_records() / 2..).unwrap_or_default();
+        if dataset.is_replicated() {
+            // Successive writes to the newest row show whether a peer applies them in order. Older
+            // rows stay as they are, so that no later write repairs a missed one.
+            changeable = &changeable[changeable.len().saturating_sub(1)..];
         }
-        match (random.pick(changeable), random.between(0, 2)) {
+        match (random.pick(changeable), random.between(0, 5)) {
             (Some(id), _) if dataset == Dataset::Jobs => (*id, Write::Delete),
             (Some(id), 0) if ids.len() > dataset.initial_records() => (*id, Write::Delete),
-            (Some(id), 1) => (*id, Write::Update(number)),
+            (Some(id), 1 | 2) => (*id, Write::Update(number)),
             _ => (number, Write::Insert(number)),
         }
     }
