@@ -9,10 +9,12 @@ use aegis_updates_core::data::reading::{Items, Reading};
 use aegis_updates_core::data::unknown::Unknown;
 
 use super::Adapter;
+use super::aegis::count::Context;
+use super::aegis::count::models::{MODELS, Model};
 use super::aegis::documents::DOCUMENTS_MODEL;
 use super::aegis::survey::{Survey, has_users};
 use super::aegis::vault::VAULT_MODEL;
-use super::aegis::{Aegis, Credentials, TRIAL_USER, count};
+use super::aegis::{Aegis, Credentials, TRIAL_USER};
 use crate::copies::DataDir;
 use crate::storage::files;
 
@@ -24,11 +26,15 @@ pub const FENCE_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 174, 97, 1);
 pub const REPLICATED_MODEL: &str = "sql";
 
 impl Adapter {
-    /// Counts every model through the database's API.
-    pub async fn count(&self) -> Result<Reading, Unknown> {
+    /// Counts every model through the database's API. Also returns the result of `survey`.
+    pub async fn count(
+        &self,
+        context: &Context,
+        survey: impl Future<Output = Result<Option<Survey>, Unknown>>,
+    ) -> Result<(Reading, Survey), Unknown> {
         match self {
-            Self::Aegis(aegis) => aegis.count().await,
-            Self::Http(http) => http.count().await,
+            Self::Aegis(aegis) => Box::pin(aegis.count(context, survey)).await,
+            Self::Http(http) => Ok((http.count().await?, Survey::default())),
         }
     }
 
@@ -67,19 +73,6 @@ impl Adapter {
         self.surveys_files().then(|| Survey::read(data)).transpose()
     }
 
-    /// Adds a survey to the counts. `known_items` are the tables that earlier readings had.
-    pub async fn complete(
-        &self,
-        reading: &mut Reading,
-        survey: &Survey,
-        known_items: &BTreeSet<String>,
-    ) -> Result<(), Unknown> {
-        match self {
-            Self::Aegis(aegis) => aegis.complete(reading, survey, known_items).await,
-            Self::Http(_) => Ok(()),
-        }
-    }
-
     /// Returns the client for exports and fingerprints, which only Aegis has.
     pub const fn as_aegis(&self) -> Result<&Aegis, Unknown> {
         match self {
@@ -108,13 +101,11 @@ impl Adapter {
     pub fn model_files(&self) -> BTreeMap<String, Vec<String>> {
         match self {
             Self::Aegis(_) => {
-                let owned = |(model, files): (&str, &[&str])| {
-                    (
-                        model.to_owned(),
-                        files.iter().map(ToString::to_string).collect(),
-                    )
+                let owned = |model: &Model| {
+                    let files = model.files.iter().map(ToString::to_string);
+                    (model.name.to_owned(), files.collect())
                 };
-                count::MODEL_FILES.map(owned).into()
+                MODELS.map(owned).into()
             }
             Self::Http(http) => {
                 let counters = http.counters().iter();

@@ -13,13 +13,23 @@ use tokio::runtime::Handle;
 /// The object in which Aegis nests the result of a query.
 const ENVELOPE: &str = "data";
 
-/// Passes each element of the response's arrays to `add`, with the state for its array. `arrays` has
-/// their field names and initial states. `add` may block.
-pub async fn fold<T: DeserializeOwned, S: Send + 'static, const N: usize>(
+/// Passes each element of the array in `field` to `add`, which may block.
+pub async fn fold<T: DeserializeOwned, S: Send + 'static>(
     response: reqwest::Response,
-    arrays: [(&'static str, S); N],
+    field: &'static str,
+    state: S,
     add: impl Fn(&mut S, T) + Send + 'static,
-) -> Result<[S; N], Unknown> {
+) -> Result<S, Unknown> {
+    let mut arrays = fold_all(response, vec![(field, state)], add).await?;
+    Ok(arrays.remove(0).1)
+}
+
+/// Like `fold`, for several fields with a state each. An empty name stands for the response itself.
+pub async fn fold_all<T: DeserializeOwned, S: Send + 'static>(
+    response: reqwest::Response,
+    arrays: Vec<(&'static str, S)>,
+    add: impl Fn(&mut S, T) + Send + 'static,
+) -> Result<Vec<(&'static str, S)>, Unknown> {
     let body = BlockingBody {
         response,
         runtime: Handle::current(),
@@ -32,23 +42,27 @@ pub async fn fold<T: DeserializeOwned, S: Send + 'static, const N: usize>(
         .map_err(|error| Unknown::failed(error.to_string()))?
 }
 
-fn fold_reader<T: DeserializeOwned, S, const N: usize>(
+fn fold_reader<T: DeserializeOwned, S>(
     reader: impl Read,
-    mut arrays: [(&'static str, S); N],
+    mut arrays: Vec<(&'static str, S)>,
     add: impl Fn(&mut S, T),
-) -> Result<[S; N], Unknown> {
-    let object = Object {
-        arrays: &mut arrays,
-        add: &add,
+) -> Result<Vec<(&'static str, S)>, Unknown> {
+    let (parser, add) = (&mut serde_json::Deserializer::from_reader(reader), &add);
+    let found = match &mut arrays[..] {
+        [("", state)] => Array { state, add }.deserialize(parser).map(|()| 1),
+        arrays => Object { arrays, add }.deserialize(parser),
     };
     // The parser's own message could quote a stored value.
-    match object.deserialize(&mut serde_json::Deserializer::from_reader(reader)) {
-        Ok(found) if found == N => Ok(arrays.map(|(_, state)| state)),
+    match found {
+        Ok(found) if found == arrays.len() => Ok(arrays),
         Err(error) if error.is_io() => Err(Unknown::NoResponse {
             detail: "the response is incomplete".to_owned(),
         }),
         _ => {
-            let names = arrays.map(|(name, _)| name).join(" and ");
+            let names = arrays
+                .iter()
+                .map(|it| if it.0.is_empty() { "records" } else { it.0 });
+            let names = Vec::from_iter(names).join(" and ");
             let detail = format!("the response does not list {names}");
             Err(Unknown::BadResponse { detail })
         }
@@ -149,9 +163,10 @@ mod tests {
     use super::*;
 
     fn sums(json: &str) -> Result<[u64; 2], Unknown> {
-        fold_reader(json.as_bytes(), [("a", 0), ("b", 0)], |sum, n: u64| {
+        fold_reader(json.as_bytes(), vec![("a", 0), ("b", 0)], |sum, n: u64| {
             *sum += n
         })
+        .map(|sums| [sums[0].1, sums[1].1])
     }
 
     #[test]

@@ -24,6 +24,8 @@ use super::file_jobs::{Location, check_room, model_of};
 use super::sandbox::{self, Confinement, PRIVATE_TMPFS};
 use super::tools::{describe_failure, run_tool, tool_command};
 use crate::adapter::Adapter;
+use crate::adapter::aegis::count::{Context, KnownItems, Server};
+use crate::adapter::aegis::survey::Survey;
 use crate::copies::{DataDir, Store};
 use crate::installation::install::Install;
 use crate::process::launch::Launch;
@@ -52,8 +54,8 @@ pub struct TrialJob {
     /// The node is serving, so the trial runs at a low priority.
     #[serde(default)]
     pub is_background: bool,
-    /// The tables and collections that earlier readings had.
-    pub known_items: BTreeSet<String>,
+    #[serde(default, rename = "known")]
+    pub known_items: KnownItems,
     pub confinement: Confinement,
     /// The database's address. It is resolved in advance, because DNS is unreachable in the
     /// sandbox.
@@ -75,11 +77,6 @@ pub struct Step {
 /// Returns the resident memory of a process.
 pub(crate) fn resident_bytes(pid: u32) -> Option<u64> {
     sandbox::read_kilobytes(&format!("/proc/{pid}/status"), "VmRSS:")
-}
-
-pub(crate) fn item_names(reading: &Reading) -> impl Iterator<Item = String> {
-    let items = reading.models.values().filter_map(|count| count.items());
-    items.flat_map(|items| items.keys().cloned())
 }
 
 /// Copies the data, runs this program again inside the namespaces, and removes the copy. The trial
@@ -227,10 +224,12 @@ async fn run_steps(
         let mut child = started.map_err(Unknown::unavailable)?;
         let is_last = index + 1 == trial.steps.len();
         let inspect = async || {
-            let mut reading = count(adapter, &data, &known_items).await?;
+            let (mut reading, survey) = count(adapter, &data, &known_items).await?;
             for model in trial.digests.iter().filter(|_| index < 2) {
                 if let Some((aegis, items)) = adapter.as_aegis().ok().zip(reading.items(model)) {
-                    let content = aegis.content(model, items, &data, began_unix_ms).await?;
+                    let content = aegis
+                        .content(model, items, (&data, &survey), began_unix_ms)
+                        .await?;
                     reading.contents.insert(model.clone(), content);
                 }
             }
@@ -265,7 +264,7 @@ async fn run_steps(
             },
             Err(why) => Err(why),
         };
-        known_items.extend(result.iter().flat_map(item_names));
+        result.iter().for_each(|reading| known_items.add(reading));
         restart_began = Instant::now();
         // The last binary needs no clean stop, because no later step reads its data.
         if result.is_ok() && !is_last {
@@ -367,17 +366,22 @@ async fn wait_until_healthy(
 async fn count(
     adapter: &Adapter,
     data: &DataDir,
-    known_items: &BTreeSet<String>,
-) -> Result<Reading, Unknown> {
-    let mut reading = adapter.count().await?;
+    known_items: &KnownItems,
+) -> Result<(Reading, Survey), Unknown> {
+    let context = Context {
+        server: Server::Trial,
+        known: known_items.clone(),
+        graph: None,
+        unix_ms: unix_ms(),
+    };
+    // The survey blocks, so it must not run while a request's timeout does.
+    let survey = adapter.survey(data).map_err(io_failure);
+    let (reading, survey) = adapter.count(&context, async { survey }).await?;
     if reading.refused().count() == reading.models.len() {
         let why = reading.refused().next().map(|(_, why)| why.clone());
         return Err(why.unwrap_or(Unknown::NotCountable));
     }
-    if let Some(survey) = adapter.survey(data).map_err(io_failure)? {
-        adapter.complete(&mut reading, &survey, known_items).await?;
-    }
-    Ok(reading)
+    Ok((reading, survey))
 }
 
 /// Stops the database with SIGTERM and waits for it to save its data, which the next step reads.

@@ -1,44 +1,68 @@
 //! Counts the live database for a `Session`, and finds what the counts do not cover.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
+use std::fs;
+use std::time::{Duration, SystemTime};
 
 use aegis_updates_core::data::host::Sampling;
-use aegis_updates_core::data::reading::{Count, Reading};
+use aegis_updates_core::data::reading::{Count, Items, Reading};
 use aegis_updates_core::data::reasons::Finding;
 use aegis_updates_core::data::unknown::Unknown;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::session::Session;
+use crate::adapter::aegis::count::models::GRAPH;
+use crate::adapter::aegis::count::{Context, KnownItems, Server};
 use crate::adapter::aegis::survey::Survey;
 use crate::helper::file_jobs::FileJob;
-use crate::helper::trial;
+use crate::process::{ProcessIdentity, proc};
+use crate::system::boot_clock;
+use crate::system::wall_clock::unix_ms;
 
 /// The time between the two counts of a database that clients can reach.
 const SAMPLING_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the requests that the database has accepted get to finish, once clients are shut out.
-const IN_FLIGHT_GRACE: Duration = Duration::from_millis(300);
+/// Aegis saves every 30 s and can stall. If no save ends in this time, its saves fail.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(50);
 /// How long a count is retried. With a few hundred megabytes, Aegis stalls for up to 14 s at times.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a count is retried while a route returns an error.
 const ERROR_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
+/// The last count of the graph. Aegis rewrites the graph's file at each change and at no other time,
+/// so the count holds while the process and the file stay the same.
+pub(super) struct GraphCount {
+    version: GraphVersion,
+    items: Items,
+}
+
+/// The process, and the length and time of modification of the file.
+type GraphVersion = (ProcessIdentity, u64, SystemTime);
+
 impl Session<'_> {
     pub(super) async fn count_live(&self, sampling: Sampling) -> Result<Reading, Unknown> {
-        let (adapter, began) = (&self.protector.adapter, Instant::now());
-        let is_fenced = self.protector.control().fence().is_some();
-        if sampling == Sampling::Settled && is_fenced {
-            sleep(IN_FLIGHT_GRACE).await;
-        }
-        let mut reading = self.count_patiently().await;
-        if sampling == Sampling::Settled && !is_fenced {
-            sleep_until(began + SAMPLING_INTERVAL).await;
-            let (first, mut second) = (reading?, self.count_patiently().await?);
-            second.changing = first.differences(&second);
-            reading = Ok(second);
-        }
-        let mut reading = reading?;
+        let (adapter, control) = (&self.protector.adapter, self.protector.control());
+        let mut reading = match sampling {
+            Sampling::Once => self.count_patiently().await?.0,
+            Sampling::Settled => {
+                // Read before the count, which a request that ends meanwhile may have missed.
+                let has_running_request = control.has_running_request();
+                let reading = match control.fence() {
+                    Some(_) => self.count_patiently().await?.0,
+                    None => self.sample_until(|_| true).await?,
+                };
+                Reading {
+                    has_running_request,
+                    ..reading
+                }
+            }
+            Sampling::AfterSave => {
+                let (began, began_unix_ms) = (Instant::now(), unix_ms());
+                self.sample_until(|survey| {
+                    survey.has_saved_since(began_unix_ms) || began.elapsed() >= SAVE_TIMEOUT
+                })
+                .await?
+            }
+        };
         // A database that is still loading its data would count too little.
         let deadline = Instant::now() + ERROR_TIMEOUT;
         loop {
@@ -50,10 +74,6 @@ impl Session<'_> {
                 return Err(Unknown::Unhealthy { detail });
             }
             sleep(RETRY_PAUSE).await;
-        }
-        if let Some(survey) = self.survey().await? {
-            let known = self.known_items();
-            adapter.complete(&mut reading, &survey, &known).await?;
         }
         // Each start creates this user again, so even a database without files does not lose it.
         let launch = self
@@ -77,27 +97,94 @@ impl Session<'_> {
         }
     }
 
-    /// Returns the tables and collections that earlier readings had.
-    pub(super) fn known_items(&self) -> BTreeSet<String> {
+    pub(super) fn known_items(&self) -> KnownItems {
         let records = &self.state.records;
         let origin = records
             .restart
             .as_ref()
             .and_then(|it| it.origin.reading.as_ref());
-        let readings = origin.map(|(reading, _)| reading).into_iter();
-        readings
+        let restores = records.restart.iter().flat_map(|it| &it.restores);
+        let restored = restores.flat_map(|it| &it.expected);
+        let mut known = KnownItems::default();
+        for reading in restored
+            .chain(origin.map(|it| &it.0))
             .chain(&records.last_reading)
-            .flat_map(trial::item_names)
-            .collect()
+        {
+            known.add(reading);
+        }
+        known
+    }
+
+    /// Counts at least twice, and returns the last reading with the items that changed meanwhile.
+    async fn sample_until(&self, is_done: impl Fn(&Survey) -> bool) -> Result<Reading, Unknown> {
+        let mut next = Instant::now() + SAMPLING_INTERVAL;
+        let (mut last, _) = self.count_patiently().await?;
+        loop {
+            sleep_until(next).await;
+            let began = Instant::now();
+            let (mut reading, survey) = self.count_patiently().await?;
+            reading.changing = &last.changing | &last.differences(&reading);
+            if is_done(&survey) {
+                return Ok(reading);
+            }
+            // A large database spends at most a third of its time on these counts.
+            (last, next) = (reading, began + SAMPLING_INTERVAL.max(began.elapsed() * 3));
+        }
+    }
+
+    async fn count_once(&self) -> Result<(Reading, Survey), Unknown> {
+        let (cache, version) = (&self.protector.memory.graph_count, self.graph_version());
+        let graph = cache
+            .borrow()
+            .as_ref()
+            .filter(|it| Some(it.version) == version)
+            .map(|it| it.items.clone());
+        let context = Context {
+            server: self.server(),
+            known: self.known_items(),
+            graph,
+            unix_ms: unix_ms(),
+        };
+        let (reading, survey) = self
+            .protector
+            .adapter
+            .count(&context, self.survey())
+            .await?;
+        let items = reading
+            .items(GRAPH.name)
+            .filter(|_| survey.is_graph_writable());
+        let counted = version.zip(items.cloned());
+        cache.send_replace(counted.map(|(version, items)| GraphCount { version, items }));
+        Ok((reading, survey))
+    }
+
+    /// Returns `None` if the file is missing, or if the daemon's sandbox hides it.
+    fn graph_version(&self) -> Option<GraphVersion> {
+        let file = fs::metadata(self.location()?.path.join(GRAPH.files[0])).ok()?;
+        Some((
+            self.running.filter(|it| it.is_running())?,
+            file.len(),
+            file.modified().ok()?,
+        ))
+    }
+
+    fn server(&self) -> Server {
+        let start_ms = self.running.and_then(|it| proc::start_ms(it.pid));
+        let age_ms = start_ms.map_or(0, |it| boot_clock::now_ms().saturating_sub(it));
+        let restart = self.state.records.restart.as_ref();
+        Server::Live {
+            started_unix_ms: unix_ms().saturating_sub(age_ms),
+            has_copy: restart.is_some_and(|it| it.started.is_some() && it.origin.copy.is_some()),
+        }
     }
 
     /// Counts the live database, and retries while it stalls or returns errors.
-    async fn count_patiently(&self) -> Result<Reading, Unknown> {
-        let (adapter, began) = (&self.protector.adapter, Instant::now());
+    async fn count_patiently(&self) -> Result<(Reading, Survey), Unknown> {
+        let began = Instant::now();
         loop {
-            let counted = adapter.count().await;
+            let counted = self.count_once().await;
             let limit = match &counted {
-                Ok(reading) if reading.refused().next().is_none() => Duration::ZERO,
+                Ok((reading, _)) if reading.refused().next().is_none() => Duration::ZERO,
                 Err(Unknown::NoResponse { .. })
                     if self.running.is_some_and(|it| it.is_running()) =>
                 {

@@ -13,13 +13,17 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::Aegis;
-use super::count::{bad_response, encode_path_segment};
+use super::count::bad_response;
+use super::count::listing::item_url;
+use super::count::models::{DOCUMENTS, DOCUMENTS_URL};
 use crate::adapter::json_stream;
 use crate::storage::files::io_context;
 use crate::storage::files::io_failure;
 
 /// The name of the model, and of its directory.
 pub(crate) const DOCUMENTS_MODEL: &str = "documents";
+/// How often a short listing must repeat, because clients can cause one by chance.
+const CONFIRMATIONS: usize = 10;
 
 #[derive(Deserialize)]
 struct Document {
@@ -59,9 +63,9 @@ impl CollectionFile {
     }
 }
 
-pub(super) fn documents_path(collection: &str) -> String {
-    let name = encode_path_segment(collection);
-    format!("/api/v1/documents/collections/{name}/documents")
+/// Whether a collection's name is valid as that of its file.
+pub(super) fn is_storable(name: &str) -> bool {
+    !name.contains(['/', '\0']) && name.len() + ".json".len() <= 255
 }
 
 impl Aegis {
@@ -72,9 +76,9 @@ impl Aegis {
         create: impl Fn(&str) -> Result<File, Unknown>,
     ) -> Result<Reading, Unknown> {
         let (mut items, mut content) = (Items::new(), Content::new());
-        for name in self.count_documents().await?.into_keys() {
+        for (name, count) in self.count_documents().await? {
             let file_name = format!("{name}.json");
-            if name.contains(['/', '\0']) || file_name.len() > 255 {
+            if !is_storable(&name) {
                 return Err(bad_response(format!(
                     "collection {name:?} cannot be stored in a file"
                 )));
@@ -84,9 +88,9 @@ impl Aegis {
                 count: 0,
                 fingerprint: Fingerprint::default(),
             };
-            let response = self.stream(&documents_path(&name), None).await?;
-            let [file] =
-                json_stream::fold(response, [("documents", file)], CollectionFile::add).await?;
+            let response = self.stream(&item_url(DOCUMENTS_URL, &name), None).await?;
+            let file = json_stream::fold(response, "documents", file, CollectionFile::add).await?;
+            self.check_complete(&name, file.count, count).await?;
             items.insert(name.clone(), file.count);
             content.insert(name, Some(file.fingerprint));
             let written = file
@@ -99,5 +103,20 @@ impl Aegis {
             contents: [(DOCUMENTS_MODEL.to_owned(), content)].into(),
             ..Reading::default()
         })
+    }
+
+    /// Fails if the server steadily lists fewer documents than it counts.
+    async fn check_complete(&self, name: &str, listed: u64, count: u64) -> Result<(), Unknown> {
+        for _ in 0..CONFIRMATIONS {
+            if listed >= count
+                || self.count_documents().await?.get(name) != Some(&count)
+                || self.count_listed(&DOCUMENTS, name).await?[name] != listed
+            {
+                return Ok(());
+            }
+        }
+        Err(bad_response(format!(
+            "the database lists {listed} of the {count} documents in {name:?}"
+        )))
     }
 }

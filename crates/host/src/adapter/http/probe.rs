@@ -86,6 +86,7 @@ impl Http {
             has_response = matches!(timeout_at(deadline, connected).await, Ok(Ok(_)));
         }
         Probe {
+            is_access_refused: false,
             health: responses.health(),
             has_response,
             unknown_reason: responses.unknown_reason(),

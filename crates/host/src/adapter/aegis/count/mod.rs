@@ -1,0 +1,253 @@
+//! Counts the data of an Aegis database server through its HTTP API, so that an update can verify
+//! that a restart lost no records. Also checks whether peers can replicate to the server.
+//!
+//! `models` describes each model, and a `Survey` adds what only the files show.
+
+pub(super) mod listing;
+pub(crate) mod models;
+mod requests;
+mod series;
+pub(super) mod tables;
+
+use std::collections::BTreeSet;
+
+use aegis_updates_core::data::carry::SETTINGS;
+use aegis_updates_core::data::reading::{Count, Items, Reading};
+use aegis_updates_core::data::unknown::Unknown;
+use reqwest::Method;
+use serde::{Deserialize, Serialize};
+
+use self::models::{CONSENT, DOCUMENTS, GRAPH, KEYS, MODELS, Model, Pointer, SERIES, SQL};
+pub(crate) use self::requests::{
+    bad_response, encode_path_segment, next_forwarded_for, with_count_options,
+};
+use super::Aegis;
+use super::survey::Survey;
+use super::vault::VAULT_MODEL;
+use crate::adapter::request;
+
+/// What a count needs to know in addition to the server's responses and files.
+pub struct Context {
+    pub server: Server,
+    pub known: KnownItems,
+    /// The graph's counts, if it is known to be unchanged. Counting it means downloading it.
+    pub graph: Option<Items>,
+    pub unix_ms: u64,
+}
+
+#[derive(Clone, Copy)]
+pub enum Server {
+    /// It runs on a scratch copy.
+    Trial,
+    Live {
+        started_unix_ms: u64,
+        /// The host keeps a copy of the files as they were before this process started.
+        has_copy: bool,
+    },
+}
+
+/// The items that earlier readings had, and that no route lists.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct KnownItems {
+    tables: BTreeSet<String>,
+    metrics: BTreeSet<String>,
+}
+
+impl KnownItems {
+    pub fn add(&mut self, reading: &Reading) {
+        for (names, model) in [
+            (&mut self.tables, SQL.name),
+            (&mut self.metrics, SERIES.name),
+        ] {
+            names.extend(
+                reading
+                    .items(model)
+                    .into_iter()
+                    .flat_map(Items::keys)
+                    .cloned(),
+            );
+        }
+    }
+
+    fn tables_of(&self, database: &str) -> BTreeSet<String> {
+        let all = self.tables.iter().map(|item| tables::split(item));
+        all.filter(|it| it.0 == database)
+            .map(|it| it.1.to_owned())
+            .collect()
+    }
+}
+
+impl Aegis {
+    /// Counts every model. Fails unless the server responds to every request. `survey` runs while the
+    /// graph is downloaded, and its result is returned too.
+    pub async fn count(
+        &self,
+        context: &Context,
+        survey: impl Future<Output = Result<Option<Survey>, Unknown>>,
+    ) -> Result<(Reading, Survey), Unknown> {
+        // This request goes first, so that only one logs in.
+        match self.probe_count().await {
+            Ok(()) | Err(Unknown::BadResponse { .. }) => {}
+            Err(why) => return Err(why),
+        }
+        let graph = async {
+            match &context.graph {
+                Some(items) => Ok(items.clone()),
+                None => self.count_model(&GRAPH).await,
+            }
+        };
+        // The counts follow the survey, or the file of a new collection would look unread.
+        let others = async {
+            let (survey, mut reading) = (survey.await?.unwrap_or_default(), Reading::default());
+            for model in MODELS {
+                let count = match model.name {
+                    name if name == GRAPH.name => continue,
+                    name if name == SERIES.name => {
+                        self.count_points(&survey, context, &mut reading).await
+                    }
+                    name if name == SQL.name => {
+                        self.count_rows(&survey, context, &mut reading).await
+                    }
+                    name if name == KEYS.name => self.count_keys(&survey).await,
+                    name if name == CONSENT.name => self.count_consent(&mut reading).await,
+                    _ => self.count_model(model).await.map(Count::Exact),
+                };
+                record(&mut reading, model.name, count)?;
+            }
+            Ok::<_, Unknown>((reading, survey))
+        };
+        let (others, graph, vault) = tokio::join!(others, graph, self.vault_status());
+        let (mut reading, survey) = others?;
+        record(&mut reading, GRAPH.name, graph.map(Count::Exact))?;
+        record(
+            &mut reading,
+            VAULT_MODEL,
+            vault.map(|it| Count::Exact(it.items())),
+        )?;
+        survey.describe_files(&mut reading);
+        Ok((reading, survey))
+    }
+
+    /// Checks with one cheap request that the server can be counted.
+    pub async fn probe_count(&self) -> Result<(), Unknown> {
+        self.count_documents().await.map(drop)
+    }
+
+    /// Returns the row counts of the default database on the server at `address`.
+    pub async fn count_table_rows(&self, address: &str) -> Result<Items, Unknown> {
+        let response = self.get(address, SQL.url).await?;
+        SQL.extract_counts(&response)
+    }
+
+    /// Whether peers can replicate to this server, or `None` if it does not say. They use plain HTTP
+    /// and never log in.
+    pub async fn accepts_replication(&self) -> Option<bool> {
+        if self.scheme != "http" {
+            return Some(false);
+        }
+        let address = &self.settings.address;
+        let url = self.url(address, SQL.url);
+        let request = with_count_options(self.client_for(address).get(&url));
+        match request::send(request, &url).await.ok()?.status.as_u16() {
+            200..300 => Some(true),
+            401 | 403 | 404 => Some(false),
+            _ => None,
+        }
+    }
+
+    /// Names the kinds of data that the server has, that every restart loses, and whose loss needs no
+    /// consent. `is_carried` tells whether the host exports what it can.
+    pub async fn forgotten(&self, is_carried: bool) -> Vec<String> {
+        let has = async |path, pointer| {
+            let response = self.call(Method::GET, path, None).await;
+            response.is_ok_and(|it| it.pointer(pointer).is_some())
+        };
+        let has_secrets = self
+            .vault_status()
+            .await
+            .is_ok_and(|it| it.secret_count > 0);
+        let shield = self.read_shield().await;
+        let loses_shield = match &shield {
+            Ok(shield) => !is_carried && !shield.is_default(),
+            Err(why) => *why != Unknown::NotCountable && !why.is_interruption(),
+        };
+        let kinds = [
+            ("streams", has("/api/v1/streaming/channels", "/0").await),
+            (
+                "erasure certificates",
+                has("/api/v1/compliance/certificates", "/certificates/0").await,
+            ),
+            ("the vault's audit log", has_secrets),
+            ("old versions of secrets", has_secrets),
+            (SETTINGS, loses_shield),
+        ];
+        let found = kinds.into_iter().filter(|(_, is_found)| *is_found);
+        found.map(|(kind, _)| kind.to_owned()).collect()
+    }
+
+    pub(crate) async fn count_documents(&self) -> Result<Items, Unknown> {
+        self.count_model(&DOCUMENTS).await
+    }
+
+    pub(super) async fn count_model(&self, model: &Model) -> Result<Items, Unknown> {
+        match model.pointer {
+            Pointer::Listed => self.count_listed(model, model.name).await,
+            _ => model.extract_counts(&self.get(&self.settings.address, model.url).await?),
+        }
+    }
+
+    async fn count_rows(
+        &self,
+        survey: &Survey,
+        context: &Context,
+        reading: &mut Reading,
+    ) -> Result<Count, Unknown> {
+        let mut items = self.count_model(&SQL).await?;
+        let (others, unread) = self.count_other_databases(survey, context).await?;
+        items.extend(others);
+        if !survey.databases.is_empty() {
+            reading.unread_files.insert(SQL.name.to_owned(), unread);
+        }
+        Ok(Count::Exact(items))
+    }
+
+    /// Counts the keys that have no TTL. The server's total is used only if it means the same, so any
+    /// two counts can be compared.
+    async fn count_keys(&self, survey: &Survey) -> Result<Count, Unknown> {
+        let total = self.count_model(&KEYS).await?;
+        if survey.has_only_permanent_keys || total[KEYS.name] == 0 {
+            return Ok(Count::Exact(total));
+        }
+        self.count_listed(&KEYS, KEYS.name).await.map(Count::Exact)
+    }
+
+    /// Aegis cannot serialize a custom purpose, and then saves no consent records at all.
+    async fn count_consent(&self, reading: &mut Reading) -> Result<Count, Unknown> {
+        let totals = self.call(Method::GET, CONSENT.url, None).await?;
+        let items = CONSENT.extract_counts(&totals)?;
+        let mut purposes = totals["consents_by_purpose"]
+            .as_object()
+            .into_iter()
+            .flatten();
+        if purposes.any(|(purpose, _)| purpose.starts_with("custom")) {
+            reading.unsaved.insert(CONSENT.name.to_owned());
+        }
+        Ok(Count::Exact(items))
+    }
+}
+
+/// Adds a model's count, unless the binary lacks the model. Fails if the server did not respond.
+fn record(
+    reading: &mut Reading,
+    model: &str,
+    count: Result<Count, Unknown>,
+) -> Result<(), Unknown> {
+    let count = match count {
+        Ok(count) => count,
+        Err(Unknown::NotCountable) => return Ok(()),
+        Err(why @ Unknown::BadResponse { .. }) => Count::Refused(why),
+        Err(why) => return Err(why),
+    };
+    reading.models.insert(model.to_owned(), count);
+    Ok(())
+}

@@ -1,0 +1,162 @@
+//! Counts and lists the points of time series. A query needs a metric's name and returns only the
+//! last 24 hours, so the names of unregistered metrics and the form of older points come from the
+//! file.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_core::data::fingerprint::Fingerprint;
+use aegis_updates_core::data::reading::{Count, Items, Reading};
+use aegis_updates_core::data::unknown::Unknown;
+use futures_util::future::try_join_all;
+use reqwest::{Method, Response};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::models::{DOCUMENTS, SERIES};
+use super::{Context, Server, bad_response};
+use crate::adapter::aegis::survey::Survey;
+use crate::adapter::aegis::survey::series::SERIES_FILE;
+use crate::adapter::{Aegis, Error, json_stream};
+
+/// A point up to this age stays in the response throughout a trial or a restart.
+const WINDOW_SECONDS: u64 = 20 * 60 * 60;
+const CONCURRENT_QUERIES: usize = 4;
+
+#[derive(Deserialize)]
+struct Series {
+    points: Vec<Point>,
+}
+
+#[derive(Deserialize)]
+struct Point {
+    /// In seconds since the Unix epoch.
+    timestamp: u64,
+}
+
+/// The summary of one metric's points.
+struct Span {
+    count: u64,
+    /// The points that are not about to expire.
+    recent: u64,
+    newest: u64,
+}
+
+impl Aegis {
+    /// Counts the last 24 hours of each metric, and adds the model's other facts to `reading`.
+    pub(super) async fn count_points(
+        &self,
+        survey: &Survey,
+        context: &Context,
+        reading: &mut Reading,
+    ) -> Result<Count, Unknown> {
+        let stored = survey
+            .series
+            .as_ref()
+            .and_then(|it| it.content.clone())
+            .unwrap_or_default();
+        let mut existing = self.registered_metrics().await?;
+        existing.extend(stored.points.keys().cloned());
+        let names = Vec::from_iter(existing.union(&context.known.metrics));
+        let mut spans = Vec::new();
+        for names in names.chunks(CONCURRENT_QUERIES) {
+            spans.extend(
+                try_join_all(names.iter().map(|name| self.span(name, context.unix_ms))).await?,
+            );
+        }
+        let saves_fail = matches!(context.server, Server::Live { started_unix_ms, .. }
+            if survey.saves_fail(reading.items(DOCUMENTS.name), started_unix_ms, context.unix_ms));
+        let (model, mut items) = (|| SERIES.name.to_owned(), Items::new());
+        for (name, span) in names.into_iter().zip(spans) {
+            if span.count == 0 && !existing.contains(name) {
+                continue;
+            }
+            // Only a drop by more than half is a loss, so that is what expiry would have to explain.
+            if span.recent * 2 >= span.count {
+                reading.lasting.insert((model(), name.clone()));
+            }
+            let is_ahead = span.count > stored.points.get(name).copied().unwrap_or(0)
+                || span.newest > survey.saved_unix_ms() / 1000;
+            reading.unsaved.extend((saves_fail && is_ahead).then(model));
+            items.insert(name.clone(), span.count);
+        }
+        if stored.is_recompressed && !self.can_recompress().await? {
+            let blocks = format!("the compressed blocks of {SERIES_FILE}");
+            reading.unread_files.insert(model(), [blocks].into());
+        }
+        Ok(Count::Approximate(items))
+    }
+
+    /// Fingerprints the points of the window that ends at `until_unix_ms`.
+    pub(crate) async fn hash_points(
+        &self,
+        name: &str,
+        until_unix_ms: u64,
+    ) -> Result<Fingerprint, Unknown> {
+        let until = until_unix_ms / 1000;
+        let window = until.saturating_sub(WINDOW_SECONDS)..until;
+        let add = move |points: &mut Fingerprint, series: Value| {
+            for point in series["points"].as_array().into_iter().flatten() {
+                if point["timestamp"]
+                    .as_u64()
+                    .is_some_and(|at| window.contains(&at))
+                {
+                    points.add([&series["tags"], &point["timestamp"], &point["value"]]);
+                }
+            }
+        };
+        json_stream::fold(
+            self.query_metric(name).await?,
+            "series",
+            Fingerprint::default(),
+            add,
+        )
+        .await
+    }
+
+    async fn registered_metrics(&self) -> Result<BTreeSet<String>, Unknown> {
+        let Value::Array(metrics) = self.call(Method::GET, SERIES.url, None).await? else {
+            return Err(bad_response(
+                "the response does not list metrics".to_owned(),
+            ));
+        };
+        Ok(metrics
+            .iter()
+            .filter_map(|it| it["name"].as_str())
+            .map(str::to_owned)
+            .collect())
+    }
+
+    async fn span(&self, name: &str, unix_ms: u64) -> Result<Span, Unknown> {
+        let empty = Span {
+            count: 0,
+            recent: 0,
+            newest: 0,
+        };
+        let add = move |span: &mut Span, series: Series| {
+            for Point { timestamp } in series.points {
+                span.count += 1;
+                span.recent += u64::from(timestamp.saturating_add(WINDOW_SECONDS) > unix_ms / 1000);
+                span.newest = span.newest.max(timestamp);
+            }
+        };
+        json_stream::fold(self.query_metric(name).await?, "series", empty, add).await
+    }
+
+    async fn query_metric(&self, name: &str) -> Result<Response, Unknown> {
+        self.stream("/api/v1/timeseries/query", Some(&json!({ "metric": name })))
+            .await
+    }
+
+    /// Whether the binary has the route that recompresses blocks, and therefore reads them. No query
+    /// shows that for a block older than 24 hours. The route accepts only POST, so nothing changes.
+    async fn can_recompress(&self) -> Result<bool, Unknown> {
+        match self.send_streaming("/api/v1/admin/compress", None).await {
+            Ok(_)
+            | Err(Error::UnexpectedStatus {
+                status: 403 | 405, ..
+            }) => Ok(true),
+            Err(Error::UnexpectedStatus { status: 404, .. }) => Ok(false),
+            Err(error) => Err(self.unknown_for_route(error)),
+        }
+    }
+}
