@@ -69,6 +69,17 @@ UNIT
     fi
 }
 
+# Enables ufw in the host's network namespace, with only the ports that docs/getting-started/first-roll.md lists.
+firewall() { # HOST
+    on "$1" sh -ec 'ufw --force reset
+        ufw default deny incoming
+        ufw allow proto tcp from 10.91.0.0/30 to any port 7461,9090
+        ufw allow proto tcp from 10.91.0.254 to any port 7463,9090
+        ufw --force enable' > /dev/null
+    # Without the firewall, a connection to a closed port would be refused instead of timing out.
+    exits_with 28 curl -sm 0.5 --noproxy '*' "http://10.91.0.$1:9091/"
+}
+
 daemon() { # HOST
     if [ "$manager" = systemd ]; then
         on "$1" systemctl enable --quiet --now aegis-updates
@@ -112,6 +123,7 @@ all_new() { # BEFORE AFTER WHAT
 
 say "three hosts, their databases under $manager, HAProxy, and load"
 lab_up
+[ -z "${UFW:-}" ] || for i in $HOSTS; do firewall "$i"; done
 for i in $HOSTS; do database "$i"; done
 mkdir "$LAB/origin"
 for version in "${!releases[@]}"; do cp "${releases[$version]}" "$LAB/origin/$version"; done

@@ -28,6 +28,8 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         [manager @ ("systemd" | "pm2")] => (*manager, false),
         [manager @ ("systemd" | "pm2"), "--aegis"] => (*manager, true),
         [manager @ ("systemd" | "pm2"), "--data"] => {
+            // Debian installs ufw disabled. The tests enable it only on the lab's hosts.
+            packages::install_missing(&[("ufw", "ufw")])?;
             return run_tests(DATA_TESTS, manager);
         }
         ["setups"] => return run_tests(SETUP_TESTS, ""),

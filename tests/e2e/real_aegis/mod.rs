@@ -7,19 +7,23 @@
 mod interruptions;
 mod leaks;
 mod login;
+mod node;
 mod one_host;
 mod packaged;
 mod rehearsal_cost;
+mod replicated_writes;
+mod requests;
 mod rolls;
 mod rotation_time;
 mod sessions;
+mod shortfalls;
 mod single_node;
 mod traffic;
 mod under_load;
 mod upgrade;
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Output;
 use std::time::Duration;
 
@@ -43,6 +47,10 @@ pub const NEW: &str = "0.3.0";
 
 /// The daemon's export of what a restart forgets, relative to a host's directory.
 const EXPORT_FILE: &str = "updater/data-checks/carried.json";
+
+/// When Aegis has given up replicating a write. It tries each of two peers three times, for up to
+/// 5 s each.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(32);
 
 // Phrases in the output of a plan.
 const CARRIED: &str = "secrets across the restart";
@@ -115,10 +123,9 @@ async fn seed(nodes: &[Client], models: &[Model]) -> AcknowledgedIds {
     written
 }
 
-/// Waits until every node has these rows, or until Aegis has given up replicating them. It tries
-/// each of two peers three times, for up to 5 s each.
+/// Waits until every node has these rows, or until Aegis has given up replicating them.
 async fn wait_for_replication(nodes: &[Client], ids: &BTreeSet<u64>) {
-    let deadline = Instant::now() + Duration::from_secs(32);
+    let deadline = Instant::now() + REPLICATION_TIMEOUT;
     for node in nodes {
         while !node.read(Model::Sql).await.is_superset(ids) && Instant::now() < deadline {
             println!("waiting for replication to {}", node.address);
@@ -151,6 +158,23 @@ async fn assert_nothing_missing(nodes: &[Client], written: &AcknowledgedIds, pha
             let missing: Vec<_> = ids.difference(&stored_ids).collect();
             assert!(missing.is_empty(), "{phase}: {model:?} lacks {missing:?}");
         }
+    }
+}
+
+/// Waits until these files have appeared in turn below one of the roots, and returns its index. The
+/// files mark a point of a node's update, which may last only milliseconds.
+async fn wait_for_files(roots: &[PathBuf], files: &[&str]) -> usize {
+    let deadline = Instant::now() + WAIT_TIMEOUT * 2;
+    let mut seen = vec![0; roots.len()];
+    loop {
+        for (root, seen) in roots.iter().zip(&mut seen) {
+            *seen += usize::from(root.join(files[*seen]).exists());
+        }
+        if let Some(index) = seen.iter().position(|seen| *seen == files.len()) {
+            return index;
+        }
+        assert!(Instant::now() < deadline, "no host reached {files:?}");
+        tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 
@@ -242,28 +266,13 @@ impl AegisCluster {
         assert_nothing_missing(&self.nodes, &self.written, phase).await;
     }
 
-    /// Waits until `file` exists on some host, then kills and restarts that host's daemon. The file
-    /// marks the point of the update at which to crash.
-    async fn kill_daemon_at(&mut self, file: &str) {
-        let has_file = |directory: &Path| directory.join(file).exists();
-        let find_host = async {
-            loop {
-                if let Some(host) = self
-                    .cluster
-                    .hosts
-                    .iter()
-                    .find(|host| has_file(&host.directory))
-                {
-                    return host.name.clone();
-                }
-                tokio::time::sleep(Duration::from_millis(2)).await;
-            }
-        };
-        let name = tokio::time::timeout(WAIT_TIMEOUT, find_host)
-            .await
-            .expect(file);
+    /// Kills and restarts the daemon of the first host on which these files appear in turn.
+    async fn kill_daemon_at(&mut self, files: &[&str]) {
+        let hosts = &self.cluster.hosts;
+        let roots = Vec::from_iter(hosts.iter().map(|host| host.directory.clone()));
+        let name = hosts[wait_for_files(&roots, files).await].name.clone();
         self.cluster.host_mut(&name).unwrap().kill().await.unwrap();
-        println!("killed the daemon of {name} at {file}");
+        println!("killed the daemon of {name} at {files:?}");
         tokio::time::sleep(Duration::from_secs(2)).await;
         self.cluster.start_daemon(&name).unwrap();
         self.cluster.wait_for_api(&name).await.unwrap();

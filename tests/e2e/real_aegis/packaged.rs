@@ -5,18 +5,19 @@
 //! With `STOP_SECONDS=2` in the environment, the process manager would kill a database that is
 //! still stopping. The daemon therefore cannot stop the database through the process manager.
 
+mod firewall;
+
+use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Output, Stdio};
-use std::time::Duration;
+use std::process::{Child, Output, Stdio};
 
 use aegis_updates_testbed::releases::Release;
-use aegis_updates_testbed::stage::WAIT_TIMEOUT;
-use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 
 use super::traffic::{ALL_MODELS, Client, Model, Traffic};
 use super::{
     CARRIED, CONVERTED, NEW, OLD, SEEDED_MODELS, assert_nothing_missing, prebuilt_server, seed,
+    wait_for_files,
 };
 use crate::data_loss::{ROLLED_BACK, assert_output};
 use crate::rounds::data::releases::{build_hook_library, with_hook};
@@ -39,35 +40,36 @@ async fn run_on_host(lab: &Path, host: usize, command: &str) -> Output {
         .unwrap()
 }
 
-/// Waits until `file` exists on some host, then kills that host's daemon. Its process manager
+/// Kills the daemon of the first host on which these files appear in turn. Its process manager
 /// restarts it.
-async fn kill_daemon_at(lab: &Path, file: &str) {
+async fn kill_daemon_at(lab: &Path, files: &[&str]) {
     // `upper` is the writable layer of the host's overlay file system.
-    let has_file = |host: &usize| lab.join(format!("{host}/upper/{file}")).exists();
-    let find_host = async {
-        loop {
-            if let Some(host) = (1..=3).find(has_file) {
-                return host;
-            }
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    let host = tokio::time::timeout(WAIT_TIMEOUT * 2, find_host)
-        .await
-        .expect(file);
+    let roots = [1, 2, 3].map(|host| lab.join(format!("{host}/upper")));
+    let host = wait_for_files(&roots, files).await + 1;
     assert!(
         run_on_host(lab, host, "pkill -KILL -f '^/usr/bin/aegis-updates serve'")
             .await
             .status
             .success()
     );
-    println!("killed the daemon of db{host} at {file}");
+    println!("killed the daemon of db{host} at {files:?}");
 }
 
-/// Installs the package beside three running databases, and returns the script that owns the hosts.
-async fn start_hosts(lab: &Path, releases: &[&Release], settings: &[(&str, &str)]) -> Child {
+/// The script that owns the hosts. It removes them when its input closes, and needs the lab's
+/// directory to find them, so this must be dropped before that directory.
+struct Hosts(Child);
+
+impl Drop for Hosts {
+    fn drop(&mut self) {
+        let is_removed = self.0.wait().is_ok_and(|status| status.success());
+        assert!(is_removed || std::thread::panicking());
+    }
+}
+
+/// Installs the package beside three running databases.
+fn start_hosts(lab: &Path, releases: &[&Release], settings: &[(&str, &str)]) -> Hosts {
     let variable = |name| std::env::var(name).expect(name);
-    let mut setup = Command::new("bash");
+    let mut setup = std::process::Command::new("bash");
     setup
         .arg(format!("{SCRIPTS}/kept.sh"))
         .args([variable("MANAGER"), variable("PACKAGE")]);
@@ -82,11 +84,10 @@ async fn start_hosts(lab: &Path, releases: &[&Release], settings: &[(&str, &str)
         .envs(settings.iter().copied())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped());
-    let mut setup = setup.spawn().unwrap();
-    let mut lines = BufReader::new(setup.stdout.take().unwrap()).lines();
-    while lines.next_line().await.unwrap().expect("the setup failed") != "ready" {}
-
-    setup
+    let mut hosts = Hosts(setup.spawn().unwrap());
+    let mut lines = BufReader::new(hosts.0.stdout.take().unwrap()).lines();
+    while lines.next().expect("the setup failed").unwrap() != "ready" {}
+    hosts
 }
 
 fn client(address: String) -> Client {
@@ -102,9 +103,12 @@ fn nodes() -> [Client; 3] {
     [1, 2, 3].map(|host| client(format!("10.91.0.{host}:9090")))
 }
 
+fn balancer() -> Client {
+    client("10.91.0.254:8080".to_owned())
+}
+
 fn start_traffic(first_id: u64) -> Traffic {
-    let balancer = client("10.91.0.254:8080".to_owned());
-    Traffic::start(balancer, &ALL_MODELS, first_id)
+    Traffic::start(balancer(), &ALL_MODELS, first_id)
 }
 
 /// The process manager has its default settings, and the rolls have no data flags.
@@ -126,7 +130,7 @@ async fn bad_releases_are_rolled_back_with_all_data() {
     let library = build_hook_library(directory.path());
     let settings = [("STOP_SECONDS", ""), ("PRELOAD", library.to_str().unwrap())];
     let lab = &directory.path().join("lab");
-    let mut setup = start_hosts(lab, &[&old, &crashes, &drops], &settings).await;
+    let _hosts = start_hosts(lab, &[&old, &crashes, &drops], &settings);
     let nodes = nodes();
     let mut written = seed(
         &nodes,
@@ -144,7 +148,6 @@ async fn bad_releases_are_rolled_back_with_all_data() {
         assert_output(&rolled, ROLLED_BACK, &["restored", "keys"]);
         assert_nothing_missing(&nodes, &written, &format!("after the release that {name}")).await;
     }
-    assert!(setup.wait().await.unwrap().success());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -155,7 +158,7 @@ async fn roll_and_rollback() {
     let lab = &directory.path().join("lab");
     // systemd keeps the data of such a service below a directory that only root may enter.
     let settings = [("UNIT_USER", "DynamicUser=yes")];
-    let mut setup = start_hosts(lab, &[&old, &new], &settings).await;
+    let _hosts = start_hosts(lab, &[&old, &new], &settings);
     let nodes = nodes();
     let mut written = seed(&nodes, &SEEDED_MODELS).await;
     let roll = format!(
@@ -171,9 +174,16 @@ async fn roll_and_rollback() {
     );
     // Kill a daemon at three points: while it tries the release on a copy of the data, between the
     // binary swap and the start, and while writes are stored for replay.
-    kill_daemon_at(lab, "var/lib/aegis/.aegis-updates-copies/scratch").await;
-    kill_daemon_at(lab, "opt/aegis/aegis-server.locked-by-aegis-updates").await;
-    kill_daemon_at(lab, "var/lib/aegis-updates/data-checks/writes/release").await;
+    kill_daemon_at(lab, &["var/lib/aegis/.aegis-updates-copies/scratch"]).await;
+    kill_daemon_at(lab, &["opt/aegis/aegis-server.locked-by-aegis-updates"]).await;
+    kill_daemon_at(
+        lab,
+        &[
+            "var/lib/aegis-updates/data-checks/writes/fence",
+            "var/lib/aegis-updates/data-checks/writes/release",
+        ],
+    )
+    .await;
     let rolled = run_on_host(lab, 1, "sleep 5; aegis-updates watch p-1").await;
     writer.finish(&mut written).await;
     assert_output(&rolled, 0, &["stored and replayed", CARRIED]);
@@ -184,6 +194,4 @@ async fn roll_and_rollback() {
     writer.finish(&mut written).await;
     assert_output(&rolled_back, 0, &[CONVERTED, CARRIED]);
     assert_nothing_missing(&nodes, &written, "after the rollback").await;
-    // The script removes the hosts when its input closes.
-    assert!(setup.wait().await.unwrap().success());
 }

@@ -116,16 +116,19 @@ async fn roll_and_rollback_lose_nothing_if_daemons_are_killed() {
     assert_output(&aegis.roll(&["--detach"]).await, 0, &[]);
     // Kill a daemon while it tries the release on a copy of the data.
     aegis
-        .kill_daemon_at("database-data/.aegis-updates-copies/scratch")
+        .kill_daemon_at(&["database-data/.aegis-updates-copies/scratch"])
         .await;
     // This file keeps the database from being started, and exists from the binary swap until the
     // daemon starts it.
     aegis
-        .kill_daemon_at("database.locked-by-aegis-updates")
+        .kill_daemon_at(&["database.locked-by-aegis-updates"])
         .await;
-    // This file exists while the daemon stores client writes to replay them after the restart.
+    // These files mark the start of the replay of the stored writes.
     aegis
-        .kill_daemon_at("updater/data-checks/writes/release")
+        .kill_daemon_at(&[
+            "updater/data-checks/writes/fence",
+            "updater/data-checks/writes/release",
+        ])
         .await;
     let rolled = run_cli(&aegis.cluster, "n1", &["watch", "p-1"]).await;
     assert_output(&rolled, 0, &[CARRIED, WILL_CONVERT, "stored and replayed"]);

@@ -2,30 +2,23 @@
 //! The cases share the node, and each starts from the state that the previous one left.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::path::PathBuf;
-use std::process::{Output, Stdio};
+use std::fs;
 
-use aegis_updates_testbed::cluster::cleanup::kill_processes_under;
-use aegis_updates_testbed::ports::Port;
-use aegis_updates_testbed::releases::Release;
-use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT};
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use reqwest::Method;
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use tempfile::TempDir;
-use tokio::process::{Child, Command};
 
+use super::node::Node;
 use super::traffic::{AcknowledgedIds, Client, Model};
 use super::{
     CONVERTED, EXPORT_FILE, NEW, OLD, WILL_CONVERT, assert_nothing_missing, prebuilt_server, seed,
 };
 use crate::data_loss::{FAILED, assert_output};
 use crate::rounds::data::processes;
-use crate::rounds::data::releases::{build_hook_library, with_hook};
+use crate::rounds::data::releases::with_hook;
 
-const PLAN_FLAGS: &str = "--allow-downtime --soak 1s --drain-grace 100ms --ready-settle 0s";
 const CARRIED_ALL: &str = "carried 20 secrets and the shield's settings across the restart";
 const NEEDS_CONSENT: &str = "add --accept-loss vault";
 /// The value that the bad release blanks.
@@ -63,7 +56,7 @@ async fn plans_keep_what_can_be_exported_and_report_the_rest() {
 async fn release_that_blanks_values_is_refused(node: &Node, binary: &[u8]) {
     let files = "kv_store.json consent.json databases/shop.json";
     let hook = format!("PATH=/usr/bin:/bin; cd \"$DATA\" && sed -i s/{PRECIOUS}//g {files}");
-    let refused = node.roll("blanks", &with_hook(binary, &hook)).await;
+    let refused = node.roll("blanks", &with_hook(binary, &hook), "").await;
     let phrases = [
         "the restart would lose data",
         "keys: values differ",
@@ -85,7 +78,7 @@ async fn good_release_needs_no_flag(node: &Node, binary: &[u8], expected: &Expec
         "a restart forgets: streams",
         &unclaimed,
     ];
-    assert_output(&node.roll("good", binary).await, 0, &notes);
+    assert_output(&node.roll("good", binary, "").await, 0, &notes);
     expected.assert_kept(node, "after the roll").await;
     assert_output(
         &node.run_plan("rollback").await,
@@ -249,165 +242,5 @@ impl Expected {
     async fn assert_kept(&self, node: &Node, phase: &str) {
         assert_nothing_missing(std::slice::from_ref(&node.client), &self.written, phase).await;
         assert_eq!(read_shield(&node.client).await, self.shield, "{phase}");
-    }
-}
-
-/// A cluster of one daemon, which runs Aegis under the built-in supervisor.
-struct Node {
-    client: Client,
-    /// The configuration, which ends in the `[database]` table.
-    config: String,
-    daemon: Option<Child>,
-    directory: TempDir,
-    _ports: [Port; 5],
-}
-
-impl Node {
-    async fn start(release: &Release) -> Self {
-        let directory = TempDir::new().unwrap();
-        let ports: [Port; 5] = std::array::from_fn(|_| Port::lease().unwrap());
-        let [database, api, members, probes, agent_check] = ports.each_ref().map(Port::address);
-        let (root, port) = (directory.path().display(), ports[0].number);
-        let hook_library = build_hook_library(directory.path());
-        let config = format!(
-            r#"[node]
-name = "n1"
-data_dir = "{root}/updater"
-control_socket = "{root}/control.sock"
-[cluster]
-url_allow = ["file://{root}/"]
-[listen]
-api = "{api}"
-members = "{members}"
-probes = "{probes}"
-agent_check = "{agent_check}"
-[database]
-address = "http://{database}"
-install_path = "{root}/aegis-server"
-log = "{root}/database.log"
-arguments = ["--host", "127.0.0.1", "--port", "{port}", "--node-id", "n1", "--data-dir", "{root}/data"]
-environment = {{ LD_PRELOAD = {hook_library:?} }}
-"#
-        );
-        let init = format!("cluster init --config {root}/config.toml");
-        let mut node = Self {
-            client: Client {
-                address: database,
-                token: None,
-                sessions: None,
-            },
-            config,
-            daemon: None,
-            directory,
-            _ports: ports,
-        };
-        release.copy(&node.path("aegis-server")).await.unwrap();
-        fs::create_dir(node.path("data")).unwrap();
-        fs::write(node.path("config.toml"), &node.config).unwrap();
-        let created = node.run(&init).await;
-        assert!(created.status.success(), "{created:?}");
-        node.start_daemon("").await;
-        wait_until(WAIT_TIMEOUT, "the database responds", async || {
-            node.client.get("vault/status").await.is_ok()
-        })
-        .await;
-        node
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.directory.path().join(name)
-    }
-
-    /// Starts or restarts the daemon, with this line added to `[database]`.
-    async fn start_daemon(&mut self, setting: &str) {
-        if let Some(mut daemon) = self.daemon.take() {
-            daemon.kill().await.unwrap();
-        }
-        // The supervisor rereads the file, and must not find it half written.
-        let (next, config) = (self.path("config.next"), self.path("config.toml"));
-        fs::write(&next, format!("{}{setting}\n", self.config)).unwrap();
-        fs::rename(next, &config).unwrap();
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.path("daemon.log"));
-        let daemon = Command::new(stage::updater())
-            .args(["serve", "--config"])
-            .arg(config)
-            .current_dir(&self.directory)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log.unwrap())
-            .kill_on_drop(true)
-            .spawn();
-        self.daemon = Some(daemon.unwrap());
-        wait_until(WAIT_TIMEOUT, "the daemon responds", async || {
-            self.run("plan list").await.status.success()
-        })
-        .await;
-    }
-
-    async fn run(&self, line: &str) -> Output {
-        Command::new(stage::updater())
-            .env("AEGIS_UPDATES_CONTROL_SOCKET", self.path("control.sock"))
-            .arg("--yes")
-            .args(line.split_whitespace())
-            .stdin(Stdio::null())
-            .output()
-            .await
-            .unwrap()
-    }
-
-    /// Runs a plan to its end. It is rejected with exit code 3 until the node is reported healthy.
-    async fn run_plan(&self, line: &str) -> Output {
-        wait_for(WAIT_TIMEOUT * 2, line, async || {
-            let output = self.run(line).await;
-            if output.status.code() == Some(3) {
-                println!("{}", String::from_utf8_lossy(&output.stderr));
-                return None;
-            }
-            Some(output)
-        })
-        .await
-    }
-
-    async fn roll(&self, name: &str, binary: &[u8]) -> Output {
-        let path = self.path(name);
-        fs::write(&path, binary).unwrap();
-        let release = Release::from_file(NEW, &path).unwrap();
-        let source = format!(
-            "--url file://{} --sha256 {}",
-            path.display(),
-            release.sha256
-        );
-        self.run_plan(&format!("roll {NEW} {source} {PLAN_FLAGS}"))
-            .await
-    }
-
-    async fn restart(&self, flags: &str) -> Output {
-        self.run_plan(&format!("restart {PLAN_FLAGS} {flags}"))
-            .await
-    }
-
-    /// Returns the entry of `status` that reports lost data.
-    async fn reported_loss(&self) -> Option<String> {
-        let output = self.run("status -o json").await;
-        let status: Value = serde_json::from_slice(&output.stdout).unwrap();
-        let mut waits = status["waits"].as_array()?.iter();
-        waits
-            .find(|wait| wait["code"] == "data_lost")
-            .map(Value::to_string)
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        kill_processes_under(self.directory.path());
-        if std::thread::panicking() {
-            println!(
-                "{}",
-                fs::read_to_string(self.path("daemon.log")).unwrap_or_default()
-            );
-        }
     }
 }

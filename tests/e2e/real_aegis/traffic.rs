@@ -99,6 +99,10 @@ impl Client {
         self.send(Method::POST, path, Some(body)).await
     }
 
+    pub async fn sql(&self, statement: &str) -> Result<Value, String> {
+        self.post("query", json!({ "sql": statement })).await
+    }
+
     /// Writes the record `id` to this model.
     pub async fn write(&self, model: Model, id: u64) -> Result<Value, String> {
         let (name, text) = (id.to_string(), text(id));
