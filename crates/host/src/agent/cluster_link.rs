@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::data::replication::ActivePlan;
 use aegis_updates_core::fleet::intent::Permit;
 use aegis_updates_core::fleet::observation::Observation;
 use aegis_updates_core::fleet::view::Sample;
@@ -24,6 +25,11 @@ pub trait ClusterLink: Send + Sync + 'static {
     /// Returns this node's part of the cluster state, as of the last applied Raft log entry.
     /// Returns `None` if the node is not in it yet.
     fn applied(&self) -> Option<AppliedState>;
+
+    /// Returns the active plan that protects this node's replicated writes, if any.
+    fn active_plan(&self) -> Option<ActivePlan> {
+        None
+    }
 
     /// Returns a receiver that wakes whenever the result of `applied` may have changed.
     fn changes(&self) -> watch::Receiver<u64>;

@@ -18,6 +18,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aegis_updates_core::data::status::LostData;
 use aegis_updates_core::fleet::intent::Permit;
 use aegis_updates_core::fleet::observation::Observation;
 use aegis_updates_core::host_machine::{
@@ -44,6 +45,8 @@ const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check that the process manager is running. Without it, the database would stay down
 /// after its next crash.
 const MANAGER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the write listener is checked during a plan.
+const LISTENER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a drain request is repeated. Some databases undo a drain automatically: the Aegis
 /// database does so with its next heartbeat, within five seconds.
@@ -121,6 +124,10 @@ impl Driver {
             events.clone(),
         )));
         let _memory_monitor = AbortOnDropHandle::new(tokio::spawn(monitor_memory(
+            self.effects.clone(),
+            events.clone(),
+        )));
+        let _replication_monitor = AbortOnDropHandle::new(tokio::spawn(monitor_replication(
             self.effects.clone(),
             events.clone(),
         )));
@@ -239,6 +246,9 @@ impl Driver {
                 let Some(probe) = probe else {
                     return Ok(());
                 };
+                if let Some(protector) = self.effects.protector() {
+                    protector.note_probe(&probe);
+                }
                 let previous = background.latest_probe.replace(probe.clone());
                 self.update_readiness(background);
                 self.send_sample(background);
@@ -432,9 +442,10 @@ impl Driver {
         tokio::spawn(async move {
             let result = match effect_task.await {
                 Ok(Some(result)) => result,
-                Err(error) if error.is_panic() => {
-                    Err(Failure::new(FailureKind::Permanent, error.to_string()))
-                }
+                Err(error) if error.is_panic() => Err(Failure {
+                    is_own: true,
+                    ..Failure::new(FailureKind::Permanent, error.to_string())
+                }),
                 Ok(None) | Err(_) => Err(Failure::cancelled()),
             };
             log_outcome(id, name, &result);
@@ -532,18 +543,9 @@ async fn monitor_memory(effects: Arc<dyn HostEffects>, events: mpsc::UnboundedSe
         sleep(pause).await;
         let report = async {
             let losses = protector.catch_up().await?;
-            if losses.is_empty() {
-                return Ok(());
-            }
-            for lost in losses {
-                tracing::warn!("{lost}");
-                let _ = events.send(DriverEvent::Input(Input::DataLost(lost)));
-            }
-            let (done, flushed) = oneshot::channel();
-            let _ = events.send(DriverEvent::Flush(done));
-            match flushed.await {
-                Ok(()) => protector.confirm_crash_reported().await,
-                Err(_) => Ok(()),
+            match report_losses(&events, &losses).await {
+                true => protector.confirm_crash_reported().await,
+                false => Ok(()),
             }
         };
         pause = match report.await {
@@ -554,4 +556,47 @@ async fn monitor_memory(effects: Arc<dyn HostEffects>, events: mpsc::UnboundedSe
             }
         };
     }
+}
+
+/// Keeps the write listener running during a plan, and reports the writes that may have been missed.
+async fn monitor_replication(
+    effects: Arc<dyn HostEffects>,
+    events: mpsc::UnboundedSender<DriverEvent>,
+) {
+    let Some(protector) = effects.protector() else {
+        return;
+    };
+    // The last error, so that a repeated one is logged only once.
+    let mut last_error = None;
+    loop {
+        let is_plan_active = protector.link.active_plan().is_some();
+        let report = async {
+            let losses = protector.watch_replication().await?;
+            match report_losses(&events, &losses).await {
+                true => protector.confirm_losses_reported(&losses).await,
+                false => Ok(()),
+            }
+        };
+        let error = report.await.err();
+        if let Some(why) = error.as_ref().filter(|_| error != last_error) {
+            tracing::warn!(%why, "cannot maintain the write listener");
+        }
+        last_error = error;
+        sleep(if is_plan_active {
+            LISTENER_CHECK_INTERVAL
+        } else {
+            MANAGER_CHECK_INTERVAL
+        })
+        .await;
+    }
+}
+
+/// Returns true if there are losses and they have reached the ledger.
+async fn report_losses(events: &mpsc::UnboundedSender<DriverEvent>, losses: &[LostData]) -> bool {
+    for lost in losses {
+        tracing::warn!("{lost}");
+        let _ = events.send(DriverEvent::Input(Input::DataLost(lost.clone())));
+    }
+    let (done, flushed) = oneshot::channel();
+    !losses.is_empty() && events.send(DriverEvent::Flush(done)).is_ok() && flushed.await.is_ok()
 }

@@ -19,9 +19,12 @@ pub(crate) mod sandbox;
 pub(crate) mod tools;
 pub(crate) mod trial;
 
-use std::fs::File;
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use aegis_updates_core::base::format::Versioned;
 use aegis_updates_core::data::facts::Conversion;
 use aegis_updates_core::data::unknown::Unknown;
 use rustix::fs::{FlockOperation, flock};
@@ -60,6 +63,19 @@ pub enum Job {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct JobDocument<T> {
     pub content: T,
+}
+
+/// Writes a job or a result atomically. It is not synced, because no job survives a reboot.
+pub(crate) fn write(path: &Path, content: impl Serialize) -> Result<(), files::Error> {
+    let write = || {
+        let temporary = path.with_extension("writing");
+        let bytes = serde_json::to_vec(&Versioned::new(&JobDocument { content }))?;
+        let mut options = File::options();
+        options.write(true).create(true).truncate(true).mode(0o600);
+        options.open(&temporary)?.write_all(&bytes)?;
+        fs::rename(temporary, path)
+    };
+    write().map_err(io_context("write", path))
 }
 
 /// Whether the daemon that wrote this job file is still waiting for the result.
@@ -143,11 +159,7 @@ pub async fn execute(
     };
     // If the job file is gone, the daemon is no longer waiting for the result.
     if path.exists() {
-        json_file::write(
-            &path.with_extension("result"),
-            &JobDocument { content: result },
-        )
-        .map_err(describe)
+        write(&path.with_extension("result"), result).map_err(describe)
     } else {
         Ok(())
     }

@@ -18,7 +18,7 @@ use tokio::process::Command;
 use crate::copies::Store;
 use crate::helper::file_jobs::{FileJob, Location};
 use crate::helper::tools::describe_failure;
-use crate::helper::{Job, JobDocument, owner_prefix, read};
+use crate::helper::{Job, JobDocument, owner_prefix, read, write};
 use crate::storage::files::{io_context, io_failure, run_blocking};
 use crate::storage::{files, json_file};
 
@@ -139,7 +139,11 @@ impl Helper {
         let path = self.directory.join(format!("{}{number}", owner_prefix()));
         run_blocking(move || {
             helper.create_directory()?;
-            json_file::write(&path, &JobDocument { content: job })?;
+            // After a power loss, a trial's job file leads to its scratch copy.
+            match job {
+                Job::Trial(_) => json_file::write(&path, &JobDocument { content: job })?,
+                _ => write(&path, job)?,
+            }
             Ok(path)
         })
         .await

@@ -3,9 +3,9 @@
 //!
 //! The core's `data::procedure` makes every decision. `session` gives it the facts and operations of
 //! this host, and `state` persists its records. `replay` shuts clients out and delivers the writes
-//! that peers replicated meanwhile, and `whole_directory` implements `--back-up-data`. `preview` and
-//! `catalog` serve an operator's requests. `counting` counts the live database, and `carry` keeps what
-//! a restart forgets.
+//! that peers replicated meanwhile, `standby` protects such writes for the rest of the plan, and `peers`
+//! observes the other databases. `preview` and `catalog` serve an operator's requests. `counting`
+//! counts the live database, and `carry` keeps what a restart forgets.
 //!
 //! Work that needs more privileges than the daemon's sandbox grants runs in `crate::helper`, which
 //! `launcher` starts.
@@ -15,19 +15,21 @@ pub mod catalog;
 mod counting;
 pub mod launcher;
 mod own_log;
+mod peers;
 pub mod preview;
 mod replay;
 mod session;
+mod standby;
 mod state;
-mod whole_directory;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::carry::Carry;
-use aegis_updates_core::data::procedure::{self, Prepared};
+use aegis_updates_core::data::copy::CopyId;
+use aegis_updates_core::data::host::DataHost;
+use aegis_updates_core::data::procedure::{self, Prepared, Purpose};
 use aegis_updates_core::data::reasons::Hold;
 use aegis_updates_core::data::status::DataStatus;
 use aegis_updates_core::data::unknown::Unknown;
@@ -35,6 +37,7 @@ use aegis_updates_core::host_machine::{
     DataCopy, DataEffect, DataOutcome, DataTask, Failure, FailureKind, Protection,
 };
 use tokio::sync::{Mutex, watch};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 pub use self::carry::remaining_export;
@@ -78,17 +81,17 @@ pub struct Memory {
     /// Held while the state is read and changed.
     lock: Mutex<()>,
     pub(crate) digests: Arc<DigestCache>,
-    /// Set once this daemon knows that no listener is needed.
-    is_listener_idle: AtomicBool,
+    standby: Mutex<standby::Cache>,
+    /// How long the latest health probe waited, if it got no response.
+    unanswered_ms: watch::Sender<Option<u64>>,
     /// When the next copy expires. `None` until the state has been read.
     next_expiry: watch::Sender<Option<Option<u64>>>,
     last_rehearsal: watch::Sender<Option<String>>,
     status: watch::Sender<DataStatus>,
     /// `None` until the state has been read, and during a planned restart.
     carry: watch::Sender<Option<Carry>>,
+    graph_count: watch::Sender<Option<counting::GraphCount>>,
     import_refusal: watch::Sender<Option<Unknown>>,
-    /// The last rehearsal has shown that the listener can run.
-    is_listener_probed: AtomicBool,
 }
 
 impl Protector {
@@ -112,9 +115,7 @@ impl Protector {
                 DataOutcome::from_rehearsal(&prepared.findings, &task.policy)
             }
             DataEffect::Protect(task) => {
-                session.prepare_whole_restore(task).await?;
                 let prepared = procedure::protect(&mut session, task).await?;
-                session.await_outgoing_writes().await;
                 DataOutcome {
                     protection: Protection {
                         comparison_due: prepared.is_checked,
@@ -154,7 +155,6 @@ impl Protector {
         };
         record("not run");
         session.is_rehearsal = true;
-        session.prepare_whole_restore(task).await?;
         let result = procedure::rehearse(session, task).await;
         match &result {
             Ok(_) if session.state.records.rehearsed.is_some() => record("passed"),
@@ -179,9 +179,9 @@ impl Protector {
     /// files have to be copied or restored first. If that is unknown, it must.
     pub async fn delays_start_of(&self, binary: Digest) -> bool {
         let state = state::State::load(&self.helper).await;
-        state.ok().is_none_or(|it| {
-            it.records.delays_start_of(binary) || it.half_restored_copy().is_some()
-        })
+        state
+            .ok()
+            .is_none_or(|it| it.records.delays_start_of(binary))
     }
 
     /// Copies and restores data while the database is down. `copy` is the copy that `--back-up-data`
@@ -193,17 +193,54 @@ impl Protector {
         is_rollback: bool,
     ) -> Result<(), Failure> {
         let mut session = Session::open(self).await.map_err(Hold::Failed)?;
-        session.finish_whole_restore().await.map_err(Hold::Failed)?;
-        session.require_whole_copy(binary).await?;
-        let whole_copy = copy.map(whole_directory::copy_id).transpose()?;
-        let label = whole_copy.as_ref().zip(copy.map(|copy| copy.binary));
-        procedure::before_start(&mut session, binary, label).await?;
-        match whole_copy.as_ref().zip(copy) {
-            Some((id, copy)) => session.save_whole(id, copy).await,
-            None if is_rollback => session.restore_whole(binary).await,
-            None => Ok(()),
+        let Some(copy) = copy else {
+            let purpose = if is_rollback {
+                Purpose::Rollback
+            } else {
+                Purpose::Other
+            };
+            return Ok(procedure::before_start(&mut session, binary, purpose).await?);
+        };
+        let id = CopyId::whole_directory(copy.plan, copy.binary);
+        let prepare = procedure::before_start(
+            &mut session,
+            binary,
+            Purpose::BackedUpUpdate(&id, copy.binary),
+        );
+        let why = format!(
+            "copying the data directory timed out after {}",
+            copy.timeout
+        );
+        let prepared = timeout(copy.timeout.as_duration(), prepare).await;
+        Ok(prepared.map_err(|_| Hold::Failed(Unknown::failed(why)))??)
+    }
+
+    /// Checks that a `--back-up-data` copy fits, and also the files that its restore would replace.
+    pub async fn check_whole_copy(&self) -> Result<(), Failure> {
+        let check = async {
+            let mut session = Session::open(self).await?;
+            session.process().await?;
+            let records = session.load().await?;
+            procedure::check_room(&mut session, &records, 2).await
+        };
+        check.await.map_err(|why| Hold::Failed(why).into())
+    }
+
+    /// Whether such a copy must be restored before this binary starts. If that is unknown, it must.
+    pub async fn has_whole_copy(&self, binary: Digest) -> bool {
+        let copy =
+            async { procedure::whole_copy_of(&mut Session::open(self).await?, binary).await };
+        // `--back-up-data` requires a configured directory.
+        self.data_dir.is_some() && !matches!(copy.await, Ok(None))
+    }
+
+    pub async fn retire_whole_copies(&self, good: Digest) -> Result<(), Failure> {
+        if self.data_dir.is_none() {
+            return Ok(());
         }
-        .map_err(|why| Hold::Failed(why).into())
+        let retire =
+            async { procedure::retire_whole_copies(&mut Session::open(self).await?, good).await };
+        retire.await.map_err(|why| Hold::Failed(why).into())
     }
 
     /// Drops the restart in progress, because a database backup is about to replace all data.
@@ -212,11 +249,8 @@ impl Protector {
         abandon.await.map_err(|why| Hold::Failed(why).into())
     }
 
-    /// Called every second. Keeps the listener running, and deletes the copies that have expired.
+    /// Called every second. Deletes the copies that have expired.
     pub async fn maintain(&self) {
-        if let Err(why) = self.maintain_listener().await {
-            tracing::warn!(%why, "cannot maintain the write listener");
-        }
         let now_ms = unix_ms();
         let next_expiry = *self.memory.next_expiry.borrow();
         if next_expiry.is_some_and(|at_ms| at_ms.is_none_or(|at_ms| now_ms < at_ms)) {

@@ -15,7 +15,6 @@ use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::DataTask;
 use serde::de::DeserializeOwned;
 use tokio::sync::MutexGuard;
-use tokio::time::Instant;
 
 use super::Protector;
 use super::state::State;
@@ -38,8 +37,6 @@ pub struct Session<'a> {
     /// The database's process, when it was last looked for.
     pub(super) running: Option<ProcessIdentity>,
     pub(super) is_rehearsal: bool,
-    /// When this step shut clients out.
-    pub(super) shut_out_at: Option<Instant>,
     _lock: MutexGuard<'a, ()>,
 }
 
@@ -65,7 +62,6 @@ impl<'a> Session<'a> {
             state,
             running: None,
             is_rehearsal: false,
-            shut_out_at: None,
             _lock: lock,
         };
         session.publish();
@@ -151,7 +147,7 @@ impl<'a> Session<'a> {
                 is_background: self.is_rehearsal,
                 known_items: self.known_items(),
                 confinement: self.state.confinement.clone(),
-                address: super::replay::resolve_one(&self.protector.address).await?,
+                address: super::peers::resolve_one(&self.protector.address).await?,
                 memory_bytes: self.running.and_then(|it| trial::resident_bytes(it.pid)),
                 start_timeout: task.start_timeout,
                 stop_timeout: task.stop_timeout,
@@ -244,9 +240,6 @@ impl DataHost for Session<'_> {
             let installed = run_blocking(move || digests.hash_path(install.program()).ok()).await;
             return Ok(Process::Stopped { installed });
         };
-        // A binary that runs needs no restore, and its copy may expire from now on.
-        self.state.whole_restore.take_if(|due| due.binary == digest);
-        self.persist().await?;
         // The settings of a process that is not verified yet may be what is wrong with it.
         let restart = self.state.records.restart.as_ref();
         let is_verified = restart.is_none_or(|restart| restart.started.is_none());
@@ -275,6 +268,7 @@ impl DataHost for Session<'_> {
             in_memory: adapter.models_in_memory(),
             hashable: adapter.hashable_models(),
             convertible: adapter.convertible_models(),
+            saves_regularly: adapter.as_aegis().is_ok(),
         }
     }
 
@@ -316,9 +310,7 @@ impl DataHost for Session<'_> {
     }
 
     async fn shut_out_clients(&mut self) -> Result<(), Unknown> {
-        let started = self.start_listener().await;
-        self.shut_out_at = Some(Instant::now());
-        started
+        self.hold_listener().await
     }
 
     fn fence(&mut self) -> Option<Fence> {
@@ -387,6 +379,15 @@ impl DataHost for Session<'_> {
         models: Option<&BTreeSet<String>>,
     ) -> Result<(), Unknown> {
         if self.protector.adapter.has_own_log() {
+            // If an earlier release began this restore, undo it, so that the member has its whole log.
+            if self
+                .copies()
+                .await?
+                .iter()
+                .any(|it| it.id == copy.replaced())
+            {
+                return self.restore_files(copy.replaced(), None).await;
+            }
             tracing::warn!(%copy, "skipped a restore, because the database has its own log");
             return Ok(());
         }

@@ -6,6 +6,7 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::copy::CopyId;
 use aegis_updates_core::data::reading::{Count, Reading};
 use aegis_updates_core::data::records::{Origin, Records, Restart};
+use aegis_updates_core::data::replication::RowGaps;
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::DataTask;
 use serde::{Deserialize, Serialize};
@@ -25,7 +26,7 @@ const LAUNCHES_KEPT: usize = 4;
 #[serde(default)]
 pub struct State {
     pub records: Records,
-    /// Set while the listener is needed.
+    /// Set from the time that clients are shut out until the replay has ended.
     pub hold: Option<WriteHold>,
     /// How recent binaries were started, with the newest last.
     pub launches: Vec<(Digest, Launch)>,
@@ -33,16 +34,6 @@ pub struct State {
     pub confinement: Confinement,
     /// Whether peers were last seen to replicate writes to this node.
     pub replicates: bool,
-    pub whole_restore: Option<WholeRestore>,
-}
-
-/// The `--back-up-data` copy that the newest rollback has to restore before `binary` starts.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct WholeRestore {
-    pub binary: Digest,
-    pub copy: CopyId,
-    /// The live files may be half restored, so no binary may start before the restore completes.
-    pub has_begun: bool,
 }
 
 /// The state of the listener that refuses clients and stores the peers' replicated writes.
@@ -53,10 +44,7 @@ pub struct WriteHold {
     pub row_gaps: RowGaps,
 }
 
-/// This node's row count minus the peer's, by peer and table.
-pub type RowGaps = BTreeMap<String, BTreeMap<String, i64>>;
-
-/// The file's content. A daemon that supports only cluster version 2 writes the other fields.
+/// The file's content. Only earlier releases write the other fields.
 #[derive(Deserialize)]
 struct Stored {
     #[serde(flatten)]
@@ -65,6 +53,15 @@ struct Stored {
     restart: Option<OldRestart>,
     #[serde(default)]
     copies: Vec<OldBaseline>,
+    whole_restore: Option<OldWholeRestore>,
+}
+
+/// The `--back-up-data` copy that a rollback has to restore before `binary` starts.
+#[derive(Deserialize)]
+struct OldWholeRestore {
+    binary: Digest,
+    copy: CopyId,
+    has_begun: bool,
 }
 
 #[derive(Deserialize)]
@@ -99,12 +96,6 @@ impl State {
             json_file::write(&helper.directory.join(FILE), &state)
         });
         saved.await.map_err(io_failure)
-    }
-
-    /// Returns the `--back-up-data` copy whose restore has begun and not completed.
-    pub fn half_restored_copy(&self) -> Option<&CopyId> {
-        let restore = self.whole_restore.as_ref()?;
-        restore.has_begun.then_some(&restore.copy)
     }
 
     pub fn launch_of(&self, binary: Digest) -> Option<&Launch> {
@@ -156,7 +147,29 @@ impl Stored {
                 ..Restart::new(origin, old.task)
             });
         }
+        if let Some(old) = self.whole_restore {
+            old.migrate(&mut state.records);
+        }
         state
+    }
+}
+
+impl OldWholeRestore {
+    fn migrate(self, records: &mut Records) {
+        let task = records.restart.as_ref().map(|restart| restart.task.clone());
+        let task = task.filter(|task| task.target == self.binary);
+        // Otherwise the start finds the copy itself.
+        if task.is_none() && !self.has_begun {
+            return;
+        }
+        let task = task.unwrap_or_else(|| DataTask::recovery(self.binary));
+        let restart = records.plan_whole_restore(&task, &self.copy);
+        if let Some(pending) = restart.pending.take_if(|_| self.has_begun) {
+            restart.unfinished.clone_from(&pending.start.restores);
+            restart.restores = pending.start.restores;
+            restart.origin = Origin::uncounted(self.binary);
+            (restart.started, restart.is_unchecked) = (Some(self.binary), true);
+        }
     }
 }
 
@@ -178,6 +191,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn whole_restore_that_an_older_daemon_began_blocks_every_start() {
+        let [old, new] = ["old", "new"].map(|name| Digest::of(name.as_bytes()));
+        for has_begun in [true, false] {
+            let file = json!({ "whole_restore": { "binary": old, "copy": "c-1", "has_begun": has_begun } });
+            let records = Stored::deserialize(file).unwrap().migrate().records;
+            assert_eq!(records.delays_start_of(new), has_begun);
+            assert_eq!(records.needs(&CopyId::numbered(1)), has_begun);
+        }
+    }
 
     #[test]
     fn restart_that_an_older_daemon_began_is_still_verified() {

@@ -5,28 +5,30 @@
 //! | File | Written by | Meaning |
 //! |---|---|---|
 //! | `lock` | listener | Locked while a listener runs |
-//! | `active` | listener | Peers are redirected to it. If `lock` is free, it was killed |
-//! | `marker` | listener | Clients may be refused, so the daemon must use `FENCE_SOURCE` |
+//! | `listener` | listener | Identifies the process, once its rules are in place |
 //! | `fence` | listener | Identifies the period in which nothing has written to the database |
-//! | `open` | listener | Its rules are gone, and it only finishes the open connections |
-//! | `lease` | daemon | Touched every second. If it expires, the replay may start |
-//! | `release` | daemon | The replay may start |
 //! | `report.json`, `error` | listener | The outcome |
+//! | Each `Flag` | listener | |
+//! | `lease` | daemon | Touched every second. If it expires, the listener replays and exits |
+//! | `release` | daemon | The replay may start. Without it, the listener is held |
+//! | `standby` | daemon | The listener stays after the replay |
+//!
+//! A listener of an earlier release may be running. It knows no `standby`, `listener`, `cut` or
+//! `unfenced`. Files that describe a running process are not synced.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aegis_updates_core::data::host::Fence;
-use aegis_updates_core::data::status::{LossCause, LostData};
-use aegis_updates_core::plans::data_policy::REPLICATED_WRITES;
+use aegis_updates_core::data::replication::Report;
 use rustix::fs::{FlockOperation, flock};
-use serde::{Deserialize, Serialize};
 
 use crate::process::ProcessIdentity;
 use crate::storage::files::describe;
 use crate::storage::files::io_context;
 use crate::storage::{files, json_file};
+use crate::system::boot_clock;
 
 /// How long the lease lasts without renewal. It is longer than a daemon needs to restart.
 const LEASE: Duration = Duration::from_secs(30);
@@ -37,67 +39,37 @@ pub struct Control {
     directory: PathBuf,
 }
 
-/// What happened to the replicated writes during one restart.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Report {
-    pub replayed: u64,
-    pub rejected: u64,
-    /// Writes that were sent without a response, and may or may not have been applied.
-    pub in_doubt: u64,
-    /// Requests that were refused because the store was full. Peers send each write up to three times.
-    pub dropped: u64,
-    /// The listener was killed, so writes went to the database's own port for a while.
-    pub interrupted: bool,
-    /// New writes were let past the stored ones, because the replay could not catch up.
-    pub reordered: bool,
+/// An empty file with which the listener shows its state.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Flag {
+    /// Every replicated write is stored. If `lock` is free, the listener was killed.
+    Active,
+    /// Peers and clients reach the database.
+    Open,
+    /// Clients may be refused, so the daemon must use `FENCE_SOURCE`.
+    Marker,
+    /// The fence cut a request.
+    Cut,
+    /// The hold has no fence, because a request could not be cut.
+    Unfenced,
+}
+
+impl Flag {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Active => "active",
+            Self::Open => "open",
+            Self::Marker => "marker",
+            Self::Cut => "cut",
+            Self::Unfenced => "unfenced",
+        }
+    }
 }
 
 /// Returns the file that exists while this host may refuse its database's clients. `directory` is
 /// that of the data checks.
 pub fn fence_marker(directory: &Path) -> PathBuf {
-    Control::new(directory).directory.join("marker")
-}
-
-impl Report {
-    /// Returns the writes that are, or may be, missing on this node.
-    pub fn lost(&self) -> Vec<LostData> {
-        let lost = |records, cause| LostData {
-            model: REPLICATED_WRITES.to_owned(),
-            records,
-            cause,
-        };
-        let doubtful = Some(self.in_doubt).filter(|_| !self.interrupted);
-        let losses = [
-            (self.dropped > 0).then(|| lost(None, LossCause::StoreFull)),
-            (doubtful != Some(0)).then(|| lost(doubtful, LossCause::Interrupted)),
-            self.reordered.then(|| lost(None, LossCause::Reordered)),
-        ];
-        losses.into_iter().flatten().collect()
-    }
-
-    /// Returns notes for the operator. Statements can contain stored values, so the notes never
-    /// quote them, and name the `skipped` directory instead.
-    pub fn notes(&self, skipped: &Path) -> Vec<String> {
-        let Self {
-            replayed,
-            rejected,
-            in_doubt,
-            dropped,
-            interrupted,
-            reordered,
-        } = *self;
-        let skipped = skipped.display();
-        let notes = [
-            (replayed > 0).then(|| format!("replicated writes stored and replayed: {replayed}")),
-            (rejected > 0).then(|| format!("replicated writes that the database rejected: {rejected}; see {skipped}")),
-            (in_doubt > 0).then(|| format!("replicated writes that may not have been applied, and were not resent: {in_doubt}; see {skipped}")),
-            (dropped > 0).then(|| format!("replicated writes are missing: the store was full and refused {dropped} requests")),
-            interrupted.then(|| "the write listener was interrupted, so replicated writes may be missing".to_owned()),
-            reordered.then(|| "the replay could not keep up, so new replicated writes were applied before older ones".to_owned()),
-        ];
-        notes.into_iter().flatten().collect()
-    }
+    Control::new(directory).directory.join(Flag::Marker.name())
 }
 
 impl Control {
@@ -119,8 +91,7 @@ impl Control {
     /// Removes the `release` file, so that the listener stores writes and does not replay them.
     pub fn hold(&self) -> Result<(), String> {
         self.renew_lease()?;
-        self.set_open(false)?;
-        self.remove("release")
+        files::remove_durably(&self.directory.join("release")).map_err(describe)
     }
 
     /// Allows the listener to start the replay.
@@ -128,53 +99,73 @@ impl Control {
         self.touch("release")
     }
 
-    pub(crate) fn renew_lease(&self) -> Result<(), String> {
+    /// Sets whether the listener stays after the replay, and renews its lease.
+    pub fn set_standby(&self, is_wanted: bool) -> Result<(), String> {
+        self.renew_lease()?;
+        self.set_file("standby", is_wanted)
+    }
+
+    fn renew_lease(&self) -> Result<(), String> {
         self.touch("lease")
+    }
+
+    fn is_lease_expired(&self) -> bool {
+        let renewed = fs::metadata(self.directory.join("lease")).and_then(|lease| lease.modified());
+        renewed.map_or(true, |at| at.elapsed().is_ok_and(|age| age > LEASE))
     }
 
     /// Whether the replay may start, because the daemon has allowed it or its lease has expired.
     pub(crate) fn is_released(&self) -> bool {
-        let renewed = fs::metadata(self.directory.join("lease")).and_then(|lease| lease.modified());
-        let is_expired = renewed.map_or(true, |at| at.elapsed().is_ok_and(|age| age > LEASE));
-        is_expired || self.directory.join("release").exists()
+        self.directory.join("release").exists() || self.is_lease_expired()
     }
 
-    pub(crate) fn set_active(&self, active: bool) -> Result<(), String> {
-        if active {
-            self.touch("active")
-        } else {
-            self.remove("active")
+    pub(super) fn wants_standby(&self) -> bool {
+        self.directory.join("standby").exists() && !self.is_lease_expired()
+    }
+
+    pub(super) fn set(&self, flag: Flag, is_set: bool) -> Result<(), String> {
+        self.set_file(flag.name(), is_set)
+    }
+
+    fn has(&self, flag: Flag) -> bool {
+        self.directory.join(flag.name()).exists()
+    }
+
+    /// Records that this listener's rules are in place. A symbolic link is atomic, and needs no free
+    /// block.
+    pub(super) fn announce(&self) -> Result<(), String> {
+        let path = self.directory.join("listener");
+        let linked = std::os::unix::fs::symlink(boot_clock::now_ms().to_string(), &path);
+        linked
+            .map_err(io_context("create", &path))
+            .map_err(describe)
+    }
+
+    /// Identifies the listener that would store a write if the database were down.
+    pub fn listener_id(&self) -> Option<u64> {
+        if !self.is_running() {
+            return None;
         }
-    }
-
-    /// Records whether a listener that is still running has removed its rules.
-    pub(crate) fn set_open(&self, is_open: bool) -> Result<(), String> {
-        if is_open {
-            self.touch("open")
-        } else {
-            self.remove("open")
-        }
-    }
-
-    pub(crate) fn set_marker(&self, may_refuse: bool) -> Result<(), String> {
-        if may_refuse {
-            self.touch("marker")
-        } else {
-            self.remove("marker")
+        match fs::read_link(self.directory.join("listener")) {
+            Ok(id) => id.to_str()?.parse().ok(),
+            Err(_) => self.has(Flag::Active).then_some(0),
         }
     }
 
     /// Starts this listener's fence with the given number.
     pub fn raise_fence(&self, number: u64) -> Result<(), String> {
         let listener = ProcessIdentity::from_pid(std::process::id());
-        let text = serde_json::json!([listener, number]).to_string();
-        files::write_durably(&self.directory.join("fence"), text.as_bytes(), 0o600)
-            .map_err(describe)
+        let path = self.directory.join("fence");
+        // A partial file does not parse, so it is no fence.
+        let written = fs::write(&path, serde_json::json!([listener, number]).to_string());
+        written.or_else(|_| self.set(Flag::Unfenced, true))
     }
 
     /// Ends the fence. It must be called before anything can write to the database.
     pub(crate) fn lower_fence(&self) -> Result<(), String> {
-        self.remove("fence")
+        self.remove("fence")?;
+        self.set(Flag::Cut, false)?;
+        self.set(Flag::Unfenced, false)
     }
 
     /// Returns the fence, if the listener that raised it is still running.
@@ -184,8 +175,9 @@ impl Control {
         (listener.is_running() && self.is_running()).then_some(Fence(text))
     }
 
-    pub fn is_active(&self) -> bool {
-        self.directory.join("active").exists()
+    /// Whether the fence cut a connection whose request had no response yet.
+    pub fn has_running_request(&self) -> bool {
+        self.has(Flag::Cut)
     }
 
     pub fn is_running(&self) -> bool {
@@ -195,18 +187,19 @@ impl Control {
 
     /// Whether a listener is running and receives the peers' writes.
     pub(crate) fn is_intercepting_writes(&self) -> bool {
-        self.is_active() && self.is_running()
+        self.has(Flag::Active) && self.is_running()
     }
 
-    /// Whether a listener was killed while it received the peers' writes.
-    pub fn was_interrupted(&self) -> bool {
-        !self.is_running() && self.is_active()
+    /// Whether the listener has done all that it can to keep writes from the database.
+    pub fn is_holding(&self, refuses_clients: bool) -> bool {
+        self.is_intercepting_writes()
+            && (!refuses_clients || self.fence().is_some() || self.has(Flag::Unfenced))
     }
 
     /// Whether the listener has replayed every write, and clients can connect again.
     pub fn is_finished(&self) -> bool {
-        let is_open = !self.is_running() || self.directory.join("open").exists();
-        is_open && !self.is_active() && self.pending_count() == 0
+        let is_open = !self.is_running() || self.has(Flag::Open);
+        is_open && !self.has(Flag::Active) && self.pending_count() == 0
     }
 
     /// Returns the number of stored statements that have not been replayed.
@@ -217,13 +210,15 @@ impl Control {
     /// Takes the listener's lock, or returns `None` if another listener holds it. Retries, because
     /// `is_running` also takes the lock briefly.
     pub async fn lock(&self) -> Result<Option<File>, String> {
-        self.touch("lock")?;
+        self.set_file("lock", true)?;
         let path = self.directory.join("lock");
         let lock = File::open(&path)
             .map_err(io_context("open", &path))
             .map_err(describe)?;
         for _ in 0..10 {
             if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok() {
+                self.set(Flag::Active, false)?;
+                self.remove("listener")?;
                 return Ok(Some(lock));
             }
             tokio::time::sleep(Duration::from_millis(3)).await;
@@ -233,17 +228,27 @@ impl Control {
 
     pub fn report(&self) -> Result<Report, String> {
         let report = json_file::read(&self.directory.join("report.json"));
-        Ok(report.map_err(describe)?.unwrap_or_default())
+        let mut report: Report = report.map_err(describe)?.unwrap_or_default();
+        let refusals = fs::metadata(self.directory.join("lock")).map_or(0, |lock| lock.len());
+        report.dropped = report.dropped.max(refusals);
+        Ok(report)
+    }
+
+    /// Counts a refused write on a full disk. The count is the length of `lock`, which takes no space.
+    pub(super) fn note_refusal(&self) {
+        let lock = File::options()
+            .write(true)
+            .open(self.directory.join("lock"));
+        let _ = lock.and_then(|lock| lock.set_len(lock.metadata()?.len() + 1));
     }
 
     pub(crate) fn save_report(&self, report: &Report) -> Result<(), String> {
         json_file::write(&self.directory.join("report.json"), report).map_err(describe)
     }
 
-    /// Resets the report for a new restart.
     pub(crate) fn clear_report(&self) -> Result<(), String> {
-        self.renew_lease()?;
-        self.save_report(&Report::default())
+        self.touch("lock")?;
+        self.remove("report.json")
     }
 
     pub fn record_error(&self, error: &str) {
@@ -256,6 +261,15 @@ impl Control {
         self.remove("error").ok().map(|()| error)
     }
 
+    fn set_file(&self, name: &str, exists: bool) -> Result<(), String> {
+        match exists {
+            true if self.directory.join(name).exists() => Ok(()),
+            true => self.touch(name),
+            false => self.remove(name),
+        }
+    }
+
+    /// Creates or empties a file.
     fn touch(&self, name: &str) -> Result<(), String> {
         let path = self.directory.join(name);
         let touched = fs::create_dir_all(&self.directory).and_then(|()| File::create(&path));
@@ -266,6 +280,10 @@ impl Control {
     }
 
     fn remove(&self, name: &str) -> Result<(), String> {
-        files::remove_durably(&self.directory.join(name)).map_err(describe)
+        let path = self.directory.join(name);
+        match fs::remove_file(&path).map_err(io_context("remove", &path)) {
+            Err(error) if !error.is_not_found() => Err(describe(error)),
+            _ => Ok(()),
+        }
     }
 }

@@ -1,68 +1,64 @@
-//! The listener: a process that keeps every write away from the database during its restart. It
-//! stores those that peers replicate, and replays them in order.
-//!
-//! One nftables rule refuses clients. Another sends the peers' connections to this process, which
-//! stores replicated writes and forwards reads, so a health check sees the real state of the
-//! database. The time until the replay begins is a *fence*: the data is known not to change.
+//! The listener: a process that stores the writes that peers replicate while the database is down,
+//! and replays them in order. It runs for the length of a plan.
 //!
 //! ```text
-//! storing --released, database healthy--> replaying --queue empty--> forwarding --> rule removed
+//!            +--a write finds the port closed--> Diverting --+
+//!            |                                       | hold  | released, database healthy,
+//! Off <-- Standby --hold--> Closing --> Fenced <-----+       | queue replayed
+//!            ^                            |                  |
+//!            +----------------------------+------------------+
 //! ```
 //!
+//! For a planned restart the daemon *holds* the listener, which then also refuses clients. The time
+//! until the replay begins is a *fence*: the data is known not to change. The daemon *releases* the
+//! listener after it has checked the data. The standby is no fence, because clients reach the
+//! database. If the daemon stops renewing its lease, the listener replays and exits without it.
+//!
 //! Writes are still stored during the replay, so a new write cannot overtake an older one. If the
-//! queue does not shrink, new writes are let past it, and that is reported as a possible loss. The
-//! daemon releases the listener (allows the replay) after it has checked the data. If the daemon
-//! stops renewing its lease, the listener starts the replay without it.
+//! queue does not shrink, new writes are let past it, and that is reported as a possible loss.
 
-mod conntrack;
+mod clients;
 mod control;
+mod peers;
 mod queue;
-mod redirect;
+mod rules;
 #[cfg(test)]
 mod tests;
 mod upstream;
 
 use std::collections::BTreeSet;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use axum::body::{Body, to_bytes};
-use axum::http::{HeaderValue, Method, Request, Response, StatusCode, header};
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
 use serde::{Deserialize, Serialize};
-use tokio::io::{copy, sink};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
-use tokio::task::block_in_place;
+use tokio::task::{JoinSet, block_in_place};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::TaskTracker;
 
-use self::conntrack::Redirected;
+use self::clients::{Clients, REQUEST_GRACE};
+use self::control::Flag;
 pub use self::control::{Control, fence_marker};
 use self::queue::Queue;
-use self::redirect::Redirect;
-pub use self::redirect::probe;
-use self::upstream::{Delivery, QUERY_PATH, REPLICATED_HEADER, Upstream};
+pub use self::rules::probe;
+use self::rules::{Mode, Rules};
+use self::upstream::{Delivery, Upstream};
 
 /// If the queue is no shorter after this much replay, new writes are let past it.
 const CATCH_UP_INTERVAL: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// The Aegis database accepts request bodies of up to 10 MB.
-const BODY_MAX: usize = 10 << 20;
 /// The most disk space that stored writes may use. Further writes are refused.
 const STORE_BYTES_MAX: u64 = 256 << 20;
-/// How long to keep accepting connections that were redirected just before the rule was removed.
-const LINGER: Duration = Duration::from_millis(200);
-const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Aegis stops waiting for a response after this long.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a standby with stored writes waits for the database after the plan or the lease ends.
+const OVERTIME: Duration = Duration::from_secs(600);
+/// The mark (`SO_MARK`) of the listener's sockets. It exempts their connections from the rules, and
+/// distinguishes a diverted connection from the database's, which has the same port. It avoids the
+/// higher bits, which container networks and VPNs interpret.
+const OWN_MARK: u32 = 0x61;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
@@ -75,227 +71,225 @@ pub struct Settings {
     pub refuses_clients: bool,
 }
 
-struct Shared {
-    upstream: Upstream,
-    /// `None` once the replay is complete and writes go straight to the database.
-    queue: Mutex<Option<Queue>>,
+struct Listener {
     settings: Settings,
-    /// New replicated writes go straight to the database, although the queue is not empty.
-    is_overtaking: AtomicBool,
+    control: Control,
+    upstream: Upstream,
+    state: Mutex<State>,
+    connections: TaskTracker,
+    /// The writes that this process is passing on. A fence must wait for them.
+    forwarded_writes: TaskTracker,
 }
 
-/// Runs until every stored write is delivered. An error is also written to a file for the daemon.
+struct State {
+    rules: Rules,
+    /// `None` while writes go straight to the database.
+    queue: Option<Queue>,
+    /// New replicated writes go straight to the database, although the queue is not empty.
+    is_overtaking: bool,
+}
+
+/// Runs until every stored write is delivered and no standby is wanted. An error is also written to
+/// a file for the daemon.
 pub async fn run(settings: Settings, directory: &Path) -> Result<(), String> {
     let control = Control::new(directory);
-    let Some(_lock) = control.lock().await? else {
+    let Some(lock) = control.lock().await? else {
         return Ok(());
     };
-    let redirected = Arc::new(Redirected::default());
-    let result = listen(settings, &control, redirected.clone()).await;
-    if let Err(error) = &result {
-        control.record_error(error);
-    }
-    // A failure loses no stored write, and the entries expire.
-    let _ = block_in_place(|| redirected.delete_entries());
-    result
+    let connections = TaskTracker::new();
+    let result = listen(settings, &control, connections.clone()).await;
+    result.inspect_err(|error| control.record_error(error))?;
+    // The next listener need not wait for these connections.
+    drop(lock);
+    connections.close();
+    connections.wait().await;
+    Ok(())
 }
 
-/// Installs the redirect, serves the peers until the replay is complete, and removes the redirect.
 async fn listen(
     settings: Settings,
     control: &Control,
-    redirected: Arc<Redirected>,
+    connections: TaskTracker,
 ) -> Result<(), String> {
     control.lower_fence()?;
-    control.set_open(false)?;
-    control.set_marker(settings.refuses_clients)?;
+    control.set(Flag::Open, false)?;
+    control.set(Flag::Marker, settings.refuses_clients)?;
     let queue = Queue::open(control.clone(), STORE_BYTES_MAX)?;
-    let bound = TcpListener::bind((settings.bind, 0)).await;
-    let listener = bound.map_err(|error| format!("cannot listen on {}: {error}", settings.bind))?;
-    let port = listener
-        .local_addr()
-        .map_err(|error| error.to_string())?
-        .port();
-    let shared = Arc::new(Shared {
-        upstream: Upstream(settings.database),
-        queue: Mutex::new(Some(queue)),
-        settings: settings.clone(),
-        is_overtaking: AtomicBool::new(false),
+    let cannot_listen = |error| format!("cannot open a transparent socket: {error}");
+    let sockets = peers::bind(&settings).map_err(cannot_listen)?;
+    let targets: io::Result<_> = sockets.iter().map(|socket| socket.local_addr()).collect();
+    let (rules, mut nft) = Rules::install(&settings, targets.map_err(cannot_listen)?).await?;
+    let listener = Arc::new(Listener {
+        upstream: Upstream::new(&settings),
+        settings,
+        control: control.clone(),
+        state: Mutex::new(State {
+            rules,
+            queue: None,
+            is_overtaking: false,
+        }),
+        connections,
+        forwarded_writes: TaskTracker::new(),
     });
-    let connections = TaskTracker::new();
-    let mut redirect = Redirect::install(&settings, port).await?;
-    let accept_task = tokio::spawn(accept(
-        listener,
-        settings.peers,
-        shared.clone(),
-        connections.clone(),
-        redirected,
-    ));
-    control.set_active(true)?;
+    listener.forwarded_writes.close();
+    {
+        let mut state = listener.state.lock().await;
+        state.rules.set(Mode::Standby).await?;
+        control.announce()?;
+        if queue.length() == 0 && control.is_released() {
+            listener.stand_by(&mut state).await?;
+        } else {
+            state.queue = Some(queue);
+            listener.divert(&mut state, Mode::Diverting).await?;
+        }
+    }
+    let accept = |socket| peers::accept(socket, listener.clone());
+    let _accepting: JoinSet<()> = sockets.into_iter().map(accept).collect();
     tokio::select! {
-        replayed = replay(&shared, control) => replayed?,
-        () = redirect.lost() => return Err("nft exited, which removed its rules".to_owned()),
+        result = listener.follow_daemon() => result?,
+        _ = nft.wait() => return Err("nft exited, which removed its rules".to_owned()),
     }
-    // Stop redirecting new connections, and let the open ones finish before the table is removed.
-    control.set_open(redirect.stop_redirecting().await)?;
-    sleep(LINGER).await;
-    accept_task.abort();
-    connections.close();
-    connections.wait().await;
-    redirect.remove().await;
-    control.set_marker(false)
+    let _ = nft.kill().await;
+    control.set(Flag::Marker, false)
 }
 
-/// Waits until the listener is released and the database is healthy, and then delivers the stored
-/// writes. Returns once the queue is empty.
-async fn replay(shared: &Shared, control: &Control) -> Result<(), String> {
-    let (mut is_healthy, mut is_fenced, mut fences) = (false, false, 0);
-    // When the queue's length was last noted during the replay, and that length.
-    let mut progress: Option<(Instant, usize)> = None;
-    loop {
-        if !control.is_released() {
-            (is_healthy, progress) = (false, None);
-            // Writes that were let past the queue may still be on their way.
-            let was_overtaking = shared.is_overtaking.swap(false, Ordering::Relaxed);
-            if shared.settings.refuses_clients && !is_fenced && !was_overtaking {
-                (is_fenced, fences) = (true, fences + 1);
-                control.raise_fence(fences)?;
+impl Listener {
+    async fn follow_daemon(&self) -> Result<(), String> {
+        let (control, mut fences, mut wanted_at) = (&self.control, 0, Instant::now());
+        loop {
+            if !control.is_released() {
+                fences += 1;
+                self.hold(fences).await?;
+                wanted_at = Instant::now();
             }
+            let is_wanted = control.wants_standby();
+            if is_wanted {
+                wanted_at = Instant::now();
+            }
+            let mut state = self.state.lock().await;
+            match state.rules.mode() {
+                Mode::Standby if is_wanted => {}
+                Mode::Standby => return state.rules.set(Mode::Off).await,
+                Mode::Diverting if wanted_at.elapsed() >= OVERTIME => {
+                    block_in_place(|| state.queue.take().map_or(Ok(()), Queue::abandon))?;
+                    return state.rules.set(Mode::Off).await;
+                }
+                _ => {
+                    drop(state);
+                    self.replay().await?;
+                    continue;
+                }
+            }
+            drop(state);
             sleep(POLL_INTERVAL).await;
-            continue;
         }
-        // Without peers, the database may use TLS, and there is nothing to deliver.
-        is_healthy = is_healthy
-            || match shared.settings.peers.is_empty() {
-                true => shared.upstream.is_listening().await,
-                false => shared.upstream.is_healthy().await,
-            };
-        if !is_healthy {
-            sleep(RETRY_PAUSE).await;
-            continue;
+    }
+
+    /// Stores every replicated write from now on, in `mode` or a stricter one that is in effect.
+    async fn divert(&self, state: &mut State, mode: Mode) -> Result<(), String> {
+        self.control.set(Flag::Open, false)?;
+        if state.queue.is_none() {
+            state.queue = Some(block_in_place(|| {
+                Queue::open(self.control.clone(), STORE_BYTES_MAX)
+            })?);
         }
-        if std::mem::take(&mut is_fenced) {
-            control.lower_fence()?;
+        state.rules.set(mode.max(state.rules.mode())).await?;
+        self.control.set(Flag::Active, true)
+    }
+
+    async fn stand_by(&self, state: &mut State) -> Result<(), String> {
+        state.rules.set(Mode::Standby).await?;
+        (state.queue, state.is_overtaking) = (None, false);
+        self.control.set(Flag::Open, true)
+    }
+
+    /// Keeps all writes from the database until the listener is released and the database is up.
+    async fn hold(&self, fence: u64) -> Result<(), String> {
+        let mut state = self.state.lock().await;
+        state.is_overtaking = false;
+        if self.settings.refuses_clients {
+            self.divert(&mut state, Mode::Closing).await?;
+            drop(state);
+            self.raise_fence(fence).await?;
+        } else {
+            self.divert(&mut state, Mode::Diverting).await?;
+            drop(state);
         }
-        let mut guard = shared.queue.lock().await;
-        // Aegis rewrites its SQL file for each statement, so with large tables the peers can add
-        // statements faster than one connection delivers them.
-        if let Some(queue) = guard.as_mut()
-            && progress.is_none_or(|(at, _)| at.elapsed() >= CATCH_UP_INTERVAL)
-        {
-            let before = progress.replace((Instant::now(), queue.length()));
-            if before.is_some_and(|(_, length)| queue.length() >= length) {
-                shared.is_overtaking.store(true, Ordering::Relaxed);
-                block_in_place(|| queue.note_reordering())?;
+        loop {
+            if !self.control.is_released() {
+                sleep(POLL_INTERVAL).await;
+            } else if !self.is_database_up().await {
+                sleep(RETRY_PAUSE).await;
+            } else if self.control.is_released() {
+                return self.control.lower_fence();
             }
         }
-        let next = block_in_place(|| guard.as_mut().map_or(Ok(None), Queue::begin_delivery))?;
-        let Some(statement) = next else {
-            // The daemon may be withdrawing the release right now. This side clears `active` and
-            // then reads `release`, while the daemon removes `release` and then reads `active`. At
-            // least one of them therefore sees the other's change.
-            control.set_active(false)?;
-            if control.is_released() {
-                *guard = None;
+    }
+
+    async fn raise_fence(&self, number: u64) -> Result<(), String> {
+        let mut clients = Clients::of(&self.settings);
+        let (disconnected, forwarded) = tokio::join!(
+            clients.disconnect(REQUEST_GRACE),
+            timeout(REQUEST_GRACE, self.forwarded_writes.wait())
+        );
+        // A request that cannot be cut must be able to finish, or the database would never exit.
+        if disconnected.is_err() || forwarded.is_err() {
+            return self.control.set(Flag::Unfenced, true);
+        }
+        self.state.lock().await.rules.set(Mode::Fenced).await?;
+        // A handshake may have completed since. If this fails, `settle` still reports the request.
+        let _ = clients.disconnect(Duration::ZERO).await;
+        self.control.set(Flag::Cut, clients.settle().await)?;
+        self.control.raise_fence(number)
+    }
+
+    /// Without peers, the database may use TLS, and there is nothing to deliver.
+    async fn is_database_up(&self) -> bool {
+        match self.settings.peers.is_empty() {
+            true => self.upstream.is_listening().await,
+            false => self.upstream.is_healthy().await,
+        }
+    }
+
+    /// Delivers the stored writes and returns to the standby. Ends early if the listener is held or
+    /// the database fails.
+    async fn replay(&self) -> Result<(), String> {
+        let (control, mut is_up) = (&self.control, self.is_database_up().await);
+        // When the queue's length was last noted, and that length.
+        let mut progress: Option<(Instant, usize)> = None;
+        while is_up {
+            let mut guard = self.state.lock().await;
+            let state = &mut *guard;
+            let Some(queue) = state.queue.as_mut().filter(|_| control.is_released()) else {
                 return Ok(());
+            };
+            // Aegis rewrites its SQL file for each statement, so with large tables the peers can add
+            // statements faster than one connection delivers them.
+            if progress.is_none_or(|(at, _)| at.elapsed() >= CATCH_UP_INTERVAL) {
+                let before = progress.replace((Instant::now(), queue.length()));
+                if before.is_some_and(|(_, length)| queue.length() >= length) {
+                    state.is_overtaking = true;
+                    block_in_place(|| queue.note_reordering())?;
+                }
             }
-            control.set_active(true)?;
-            continue;
-        };
-        drop(guard);
-        let delivery = shared.upstream.deliver(statement).await;
-        is_healthy = matches!(delivery, Delivery::Applied | Delivery::Rejected);
-        if let Some(queue) = shared.queue.lock().await.as_mut() {
-            block_in_place(|| queue.finish_delivery(delivery))?;
+            let Some(statement) = block_in_place(|| queue.begin_delivery())? else {
+                // The daemon may be withdrawing the release right now. This side clears `active` and
+                // then reads `release`, while the daemon removes `release` and then reads `active`. At
+                // least one of them therefore sees the other's change.
+                control.set(Flag::Active, false)?;
+                return match control.is_released() {
+                    true => self.stand_by(state).await,
+                    false => Ok(()),
+                };
+            };
+            drop(guard);
+            let delivery = self.upstream.deliver(statement).await;
+            is_up = matches!(delivery, Delivery::Applied | Delivery::Rejected);
+            if let Some(queue) = self.state.lock().await.queue.as_mut() {
+                block_in_place(|| queue.finish_delivery(delivery))?;
+            }
         }
-        if !is_healthy {
-            sleep(RETRY_PAUSE).await;
-        }
+        sleep(RETRY_PAUSE).await;
+        Ok(())
     }
-}
-
-/// Serves connections from `peers`, and closes all others.
-async fn accept(
-    listener: TcpListener,
-    peers: BTreeSet<IpAddr>,
-    shared: Arc<Shared>,
-    connections: TaskTracker,
-    redirected: Arc<Redirected>,
-) {
-    loop {
-        let Ok((stream, from)) = listener.accept().await else {
-            sleep(POLL_INTERVAL).await;
-            continue;
-        };
-        if !peers.contains(&from.ip().to_canonical()) {
-            continue;
-        }
-        if let Ok(local) = stream.local_addr() {
-            redirected.insert(local, from);
-        }
-        connections.spawn(timeout(CONNECTION_TIMEOUT, serve(stream, shared.clone())));
-    }
-}
-
-/// Serves one request. Without keep-alive, no connection remains when the rule is removed.
-async fn serve(mut stream: TcpStream, shared: Arc<Shared>) {
-    let service = service_fn(|request| async {
-        Ok::<_, std::convert::Infallible>(respond(&shared, request).await)
-    });
-    let connection = http1::Builder::new()
-        .keep_alive(false)
-        .serve_connection(TokioIo::new(&mut stream), service);
-    // Only the peer's close shows that the response has arrived. Until then, a retransmission needs
-    // the table.
-    if connection.await.is_ok() {
-        let _ = timeout(CLOSE_TIMEOUT, copy(&mut stream, &mut sink())).await;
-    }
-}
-
-/// Stores a replicated write while the queue exists, and refuses any other request that could change
-/// data, because a client may share a peer's address. Forwards the rest to the database.
-async fn respond(shared: &Shared, request: Request<Incoming>) -> Response<Body> {
-    let (parts, body) = request.into_parts();
-    let mut body = Body::new(body);
-    if parts.method == Method::POST
-        && parts.uri.path() == QUERY_PATH
-        && parts.headers.contains_key(REPLICATED_HEADER)
-    {
-        let Ok(statement) = to_bytes(body, BODY_MAX).await else {
-            return reply(StatusCode::PAYLOAD_TOO_LARGE);
-        };
-        if let Some(queue) = shared.queue.lock().await.as_mut()
-            && !shared.is_overtaking.load(Ordering::Relaxed)
-        {
-            return reply(if block_in_place(|| queue.push(&statement)) {
-                StatusCode::OK
-            } else {
-                StatusCode::SERVICE_UNAVAILABLE
-            });
-        }
-        body = Body::from(statement);
-    } else if !parts.method.is_safe()
-        && !parts.uri.path().starts_with("/api/v1/cluster/")
-        && shared.settings.refuses_clients
-        && shared.queue.lock().await.is_some()
-    {
-        return reply(StatusCode::SERVICE_UNAVAILABLE);
-    }
-    match shared.upstream.send(Request::from_parts(parts, body)).await {
-        Ok(response) => response.map(Body::new),
-        Err(_) => reply(StatusCode::SERVICE_UNAVAILABLE),
-    }
-}
-
-fn reply(status: StatusCode) -> Response<Body> {
-    let mut response = Response::new(Body::from(format!(
-        r#"{{"success":{}}}"#,
-        status.is_success()
-    )));
-    *response.status_mut() = status;
-    response.headers_mut().insert(
-        header::CONTENT_TYPE,
-        HeaderValue::from_static("application/json"),
-    );
-    response
 }

@@ -8,13 +8,15 @@
 use std::collections::VecDeque;
 use std::fs;
 use std::path::PathBuf;
-use std::time::SystemTime;
 
-use super::control::{Control, Report};
+use aegis_updates_core::data::replication::Report;
+
+use super::control::{Control, Flag};
 use super::upstream::Delivery;
 use crate::storage::files;
 use crate::storage::files::describe;
 use crate::storage::files::io_context;
+use crate::system::wall_clock::unix_ms;
 
 /// The file extension of a statement that is waiting to be sent.
 const STORED: &str = "json";
@@ -45,9 +47,7 @@ impl Queue {
                 .map_err(io_context("create", directory))
                 .map_err(describe)?;
         }
-        let mut report = control.report()?;
-        // If the `active` flag is still set, the previous listener was killed.
-        report.interrupted |= control.is_active();
+        let report = control.report()?;
         let mut queue = Self {
             control,
             entries: VecDeque::new(),
@@ -75,8 +75,11 @@ impl Queue {
                 _ => files::remove_durably(&path).map_err(describe)?,
             }
         }
-        queue.control.save_report(&queue.report)?;
-        queue.control.set_active(false)?;
+        // The previous listener was killed, so newer writes may have overtaken these.
+        if queue.length() > 0 {
+            queue.report.interrupted = true;
+            queue.control.save_report(&queue.report)?;
+        }
         Ok(queue)
     }
 
@@ -92,8 +95,9 @@ impl Queue {
             return true;
         }
         self.report.dropped += 1;
-        // On a full disk this fails too. The count is saved again after each delivery.
-        let _ = self.control.save_report(&self.report);
+        if self.control.save_report(&self.report).is_err() {
+            self.control.note_refusal();
+        }
         false
     }
 
@@ -101,7 +105,11 @@ impl Queue {
     /// empty. Call `finish_delivery` with the outcome.
     pub(crate) fn begin_delivery(&mut self) -> Result<Option<Vec<u8>>, String> {
         let Some(&(sequence, _)) = self.entries.front() else {
-            return self.control.save_report(&self.report).map(|()| None);
+            // Every loss is recorded already, so a full disk need not keep the peers diverted.
+            if self.report != Report::default() {
+                let _ = self.control.save_report(&self.report);
+            }
+            return Ok(None);
         };
         let path = self.path(sequence, STORED);
         let statement = fs::read(&path)
@@ -131,7 +139,17 @@ impl Queue {
         }
         self.entries.pop_front();
         self.bytes -= size;
-        self.control.save_report(&self.report)
+        Ok(())
+    }
+
+    /// Sets the statements aside for an operator, so that no later plan applies them to newer data.
+    pub(crate) fn abandon(mut self) -> Result<(), String> {
+        self.report.interrupted = true;
+        self.control.save_report(&self.report)?;
+        let directory = self.control.queue_directory();
+        let undelivered = directory.with_file_name(format!("undelivered-{}", unix_ms()));
+        files::rename_durably(&directory, &undelivered).map_err(describe)?;
+        self.control.set(Flag::Active, false)
     }
 
     pub(crate) fn length(&self) -> usize {
@@ -166,10 +184,7 @@ impl Queue {
         for outdated in skipped_files.iter().rev().skip(SKIPPED_KEPT - 1) {
             files::remove_durably(outdated).map_err(describe)?;
         }
-        let now_ms = SystemTime::UNIX_EPOCH
-            .elapsed()
-            .unwrap_or_default()
-            .as_millis();
+        let now_ms = unix_ms();
         let name = format!("{now_ms}-{sequence:012}-{label}.json");
         files::rename_durably(&self.path(sequence, SENDING), &directory.join(name))
             .map_err(describe)
@@ -243,12 +258,18 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let control = Control::new(directory.path());
         let mut queue = Queue::open(control.clone(), BLOCK_BYTES).unwrap();
-        assert_eq!(control.report().unwrap().lost(), []);
         queue.note_reordering().unwrap();
-        assert!(
-            control.report().unwrap().lost()[0]
-                .to_string()
-                .ends_with("out of order")
-        );
+        assert!(control.report().unwrap().reordered);
+    }
+
+    #[test]
+    fn abandoned_statements_are_reported_and_never_replayed() {
+        let directory = tempfile::tempdir().unwrap();
+        let control = Control::new(directory.path());
+        let mut queue = Queue::open(control.clone(), BLOCK_BYTES).unwrap();
+        assert!(queue.push(b"a"));
+        queue.abandon().unwrap();
+        assert!(control.report().unwrap().interrupted && control.is_finished());
+        assert_eq!(Queue::open(control, BLOCK_BYTES).unwrap().length(), 0);
     }
 }

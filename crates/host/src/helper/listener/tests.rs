@@ -1,17 +1,22 @@
 //! Starts and ends the listener under traffic, with the kernel's real rules.
 
+use std::net::Ipv4Addr;
 use std::process::Command;
 use std::sync::Mutex;
 
 use axum::Router;
+use axum::body::{Body, to_bytes};
 use axum::extract::State;
+use axum::http::Request;
 use axum::routing::{get, post};
+use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpSocket;
-use tokio::sync::Barrier;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::sync::CancellationToken;
 
+use super::upstream::{QUERY_PATH, REPLICATED_HEADER};
 use super::*;
+use crate::adapter::FENCE_SOURCE;
 
 const CYCLES: u32 = 20;
 const PEERS: u64 = 3;
@@ -30,49 +35,190 @@ fn replicated_writes_are_applied_once_and_in_order() {
 
 #[test]
 #[ignore = "needs root and nft: cargo xtask test --real"]
-fn ended_redirect_does_not_break_a_later_connection() {
+fn standby_and_hold_store_writes_behind_a_firewall() {
     isolate(async {
+        shell("ip address add 192.0.2.1/32 dev lo; ip address add 2001:db8::1/128 dev lo nodad");
+        // The rules also apply to the loopback interface, which stands in for the network.
+        shell(
+            "nft 'add table inet firewall
+            add chain inet firewall input { type filter hook input priority 0; policy drop; }
+            add rule inet firewall input ct state invalid drop
+            add rule inet firewall input ct state established,related accept
+            add rule inet firewall input tcp dport 9090-9099 accept'",
+        );
         // The address that the database listens on, and the one that its peer connects to.
-        for (bind, address) in [
+        for (port, (bind, address)) in (9090..).zip([
             ("127.0.0.1", "127.0.0.1"),
-            ("0.0.0.0", "127.0.0.1"),
-            ("::", "127.0.0.1"),
+            ("0.0.0.0", "192.0.2.1"),
+            ("::", "192.0.2.1"),
             ("::", "::1"),
-        ] {
+            ("2001:db8::1", "2001:db8::1"),
+        ]) {
             println!("{address} on {bind}");
-            reuse_redirected_port(bind.parse().unwrap(), address.parse().unwrap()).await;
+            let address: IpAddr = address.parse().unwrap();
+            crash_and_restart(Settings {
+                database: (address, port).into(),
+                bind: bind.parse().unwrap(),
+                peers: [address].into(),
+                refuses_clients: address.is_ipv4(),
+            })
+            .await;
         }
+    });
+}
+
+async fn crash_and_restart(settings: Settings) {
+    let (node, applied) = (Fixture::start(&settings).await, Applied::default());
+    let control = &node.control;
+    let write = async |sequence| assert!(send(settings.database, format!("[0,{sequence}]")).await);
+    write(0).await;
+    assert_eq!((control.pending_count(), control.fence()), (1, None));
+
+    // The port is open again, but the database is not healthy yet.
+    let socket = TcpListener::bind((settings.bind, settings.database.port()))
+        .await
+        .unwrap();
+    write(1).await;
+    assert_eq!(control.pending_count(), 2);
+    let routes = Router::new()
+        .route(QUERY_PATH, post(execute))
+        .route("/health", get(async || {}));
+    tokio::spawn(axum::serve(socket, routes.with_state(applied.clone())).into_future());
+    until(|| control.is_finished()).await;
+    write(2).await;
+
+    node.hold().await;
+    write(3).await;
+    assert_eq!(control.pending_count(), 1);
+    control.release().unwrap();
+    until(|| control.is_finished()).await;
+    assert_eq!(*applied.lock().unwrap(), [(0, 0), (0, 1), (0, 2), (0, 3)]);
+    assert_eq!(control.report().unwrap().replayed, 3);
+    control.set_standby(false).unwrap();
+    until(|| !control.is_running()).await;
+}
+
+#[test]
+#[ignore = "needs root and nft: cargo xtask test --real"]
+fn hold_lets_a_request_finish_and_closes_idle_connections() {
+    isolate(async {
+        let settings = upload_server(CancellationToken::new()).await.0;
+        let (node, database) = (Fixture::start(&settings).await, settings.database);
+        let mut idle = TcpStream::connect(database).await.unwrap();
+        idle.write_all(b"GET /health HTTP/1.1\r\n\r\n")
+            .await
+            .unwrap();
+        idle.readable().await.unwrap();
+        let mut upload = begin_upload(database).await;
+        node.control.hold().unwrap();
+        assert!(idle.read_to_end(&mut Vec::new()).await.is_err());
+        assert!(TcpStream::connect(database).await.is_err());
+        assert_eq!(node.control.fence(), None);
+        upload.write_all(b"b").await.unwrap();
+        expect_ok(upload).await;
+        until(|| node.control.fence().is_some()).await;
+        assert!(!node.control.has_running_request());
+        expect_ok(request((FENCE_SOURCE, 0).into(), database, "/health").await).await;
     });
 }
 
 #[test]
 #[ignore = "needs root and nft: cargo xtask test --real"]
-fn last_response_survives_packet_loss() {
+fn stalled_upload_is_cut_so_that_the_database_can_exit() {
     isolate(async {
-        let address = IpAddr::from(Ipv4Addr::LOCALHOST);
-        let settings = Settings {
-            database: (address, start_database(address, Router::new()).await).into(),
-            bind: address,
-            peers: [address].into(),
-            refuses_clients: true,
-        };
-        let nft = |rules| assert!(Command::new("nft").arg(rules).status().unwrap().success());
-        let directory = tempfile::tempdir().unwrap();
-        let mut peer = None;
-        behind_fence(&settings, directory.path(), async {
-            nft("add table ip loss; \
-                 add chain ip loss input { type filter hook input priority 0; }; \
-                 add rule ip loss input tcp dport 2000 tcp flags & syn == 0 drop");
-            let stream = request((address, 2000).into(), settings.database, "/health").await;
-            peer = Some(tokio::spawn(async move {
-                sleep(5 * LINGER).await;
-                nft("delete table ip loss");
-                expect_ok(stream).await;
-            }));
-        })
-        .await;
-        peer.unwrap().await.unwrap();
+        let stop = CancellationToken::new();
+        let (settings, server) = upload_server(stop.clone()).await;
+        let _upload = begin_upload(settings.database).await;
+        let node = Fixture::start(&settings).await;
+        node.hold().await;
+        assert!(node.control.has_running_request() && node.control.fence().is_some());
+        stop.cancel();
+        until(|| server.is_finished()).await;
     });
+}
+
+#[test]
+#[ignore = "needs root and nft: cargo xtask test --real"]
+fn expired_lease_ends_the_hold_and_the_standby() {
+    isolate(async {
+        let settings = upload_server(CancellationToken::new()).await.0;
+        let node = Fixture::start(&settings).await;
+        node.hold().await;
+        let lease = std::fs::File::open(node.directory.path().join("writes/lease")).unwrap();
+        lease.set_modified(std::time::UNIX_EPOCH).unwrap();
+        until(|| !node.control.is_running()).await;
+        shell(r#"test -z "$(nft list ruleset)""#);
+    });
+}
+
+/// A listener that begins as a standby.
+struct Fixture {
+    control: Control,
+    refuses_clients: bool,
+    directory: tempfile::TempDir,
+}
+
+impl Fixture {
+    async fn start(settings: &Settings) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let control = Control::new(directory.path());
+        control.set_standby(true).unwrap();
+        control.release().unwrap();
+        let (own, path) = (settings.clone(), directory.path().to_owned());
+        tokio::spawn(async move { run(own, &path).await.unwrap() });
+        until(|| control.listener_id().is_some()).await;
+        Self {
+            control,
+            refuses_clients: settings.refuses_clients,
+            directory,
+        }
+    }
+
+    async fn hold(&self) {
+        self.control.hold().unwrap();
+        until(|| self.control.is_holding(self.refuses_clients)).await;
+    }
+}
+
+/// Starts a database that waits for open requests when it stops, as Aegis does. The test's
+/// connections are those of clients.
+async fn upload_server(
+    stop: CancellationToken,
+) -> (Settings, tokio::task::JoinHandle<io::Result<()>>) {
+    let socket = TcpListener::bind("[::]:9090").await.unwrap();
+    let routes = Router::new()
+        .route("/health", get(async || {}))
+        .route("/", post(async |_: String| {}));
+    let settings = Settings {
+        database: (Ipv4Addr::LOCALHOST, 9090).into(),
+        bind: socket.local_addr().unwrap().ip(),
+        peers: [[127, 0, 0, 9].into()].into(),
+        refuses_clients: true,
+    };
+    let server = axum::serve(socket, routes).with_graceful_shutdown(stop.cancelled_owned());
+    (settings, tokio::spawn(server.into_future()))
+}
+
+/// Sends a request without its last byte.
+async fn begin_upload(database: SocketAddr) -> TcpStream {
+    let mut stream = TcpStream::connect(database).await.unwrap();
+    let text = b"POST / HTTP/1.1\r\nconnection: close\r\ncontent-length: 2\r\n\r\na";
+    stream.write_all(text).await.unwrap();
+    stream
+}
+
+async fn until(condition: impl Fn() -> bool) {
+    let wait = async {
+        while !condition() {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    timeout(RESPONSE_TIMEOUT, wait).await.unwrap();
+}
+
+fn shell(script: &str) {
+    let status = Command::new("sh").args(["-ec", script]).status();
+    assert!(status.unwrap().success(), "{script}");
 }
 
 /// Runs the current test again in a network namespace of its own, where it executes `body`.
@@ -87,7 +233,6 @@ fn isolate(body: impl Future<Output = ()>) {
         probe.is_ok_and(|output| output.status.success()),
         "this test needs root and nft"
     );
-    // In a new network namespace, no firewall keeps connection tracking on.
     let output = Command::new("unshare")
         .args([
             "--net",
@@ -133,47 +278,6 @@ async fn start_database(bind: IpAddr, routes: Router) -> u16 {
     port
 }
 
-/// Two nodes share a machine. A connection to the first reuses the source port of one that was
-/// redirected, and is waiting for its response when the second node's listener starts.
-async fn reuse_redirected_port(bind: IpAddr, address: IpAddr) {
-    let gate = Arc::new(Barrier::new(2));
-    let slow = get(async |State(gate): State<Arc<Barrier>>| {
-        gate.wait().await;
-        gate.wait().await;
-    });
-    let routes = Router::new().route("/slow", slow).with_state(gate.clone());
-    let settings = |port| Settings {
-        database: (address, port).into(),
-        bind,
-        peers: [address].into(),
-        refuses_clients: true,
-    };
-    let first = settings(start_database(bind, routes).await);
-    let second = settings(start_database(bind, Router::new()).await);
-    let directory = tempfile::tempdir().unwrap();
-    // Below the range of ports that the kernel assigns.
-    let (reused, unrelated) = ((address, 2000).into(), (address, 2001).into());
-
-    behind_fence(&first, directory.path(), async {
-        expect_ok(request(reused, first.database, "/health").await).await;
-        expect_ok(request(unrelated, second.database, "/health").await).await;
-    })
-    .await;
-    // The entries of other connections are not the listener's to delete.
-    if let Ok(entries) = std::fs::read_to_string("/proc/self/net/nf_conntrack") {
-        let ports = format!("sport=2001 dport={} ", second.database.port());
-        assert!(entries.contains(&ports), "{entries}");
-    }
-
-    let waiting = request(reused, first.database, "/slow").await;
-    gate.wait().await;
-    behind_fence(&second, directory.path(), async {
-        gate.wait().await;
-        expect_ok(waiting).await;
-    })
-    .await;
-}
-
 async fn request(from: SocketAddr, to: SocketAddr, path: &str) -> TcpStream {
     let socket = match from {
         SocketAddr::V4(_) => TcpSocket::new_v4().unwrap(),
@@ -186,7 +290,7 @@ async fn request(from: SocketAddr, to: SocketAddr, path: &str) -> TcpStream {
     stream
 }
 
-/// Reads until the server closes the connection, which leaves the client's port free for reuse.
+/// Reads until the server closes the connection.
 async fn expect_ok(mut stream: TcpStream) {
     let mut response = String::new();
     let read = timeout(RESPONSE_TIMEOUT, stream.read_to_string(&mut response)).await;
@@ -228,7 +332,7 @@ async fn cycle_listener() {
     }
     let report = control.report().unwrap();
     assert!(
-        report.replayed > 0 && report.lost().is_empty(),
+        report.replayed > 0 && report.notes("").len() == 1,
         "{report:?}"
     );
 }
@@ -236,7 +340,7 @@ async fn cycle_listener() {
 /// Applies a statement. The response is delayed, so that the rules change while requests are open.
 async fn execute(State(applied): State<Applied>, request: Request<Body>) {
     let is_replayed = request.headers().contains_key("x-forwarded-for");
-    let body = to_bytes(request.into_body(), BODY_MAX).await.unwrap();
+    let body = to_bytes(request.into_body(), usize::MAX).await.unwrap();
     let (peer, sequence) = serde_json::from_slice(&body).unwrap();
     applied.lock().unwrap().push((peer, sequence));
     if !is_replayed {

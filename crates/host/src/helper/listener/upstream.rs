@@ -3,7 +3,7 @@
 //! forward other requests and to check the database's health.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
@@ -16,15 +16,13 @@ use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
+use super::{OWN_MARK, Settings};
+use crate::adapter::FENCE_SOURCE;
 use crate::adapter::aegis::count::next_forwarded_for;
 
 pub(crate) const QUERY_PATH: &str = "/api/v1/query";
 /// Tells the Aegis database not to replicate the statement again.
 pub(crate) const REPLICATED_HEADER: &str = "x-aegis-replicated";
-/// The socket mark (`SO_MARK`) that exempts a connection from the nftables rule which redirects
-/// peers to the listener. If several nodes share a machine, the listener has a peer's source
-/// address and would otherwise be redirected to itself.
-pub(crate) const BYPASS_MARK: u32 = 0xae61;
 
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for one statement. It is long because Aegis rewrites the whole database file each
@@ -32,8 +30,11 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(120);
 const RESPONSE_MAX: usize = 1 << 20;
 
-/// The address of the database.
-pub(crate) struct Upstream(pub SocketAddr);
+pub(crate) struct Upstream {
+    database: SocketAddr,
+    /// Connections come from `FENCE_SOURCE`, so that they are not cut with those of clients.
+    is_fenced: bool,
+}
 
 /// The outcome of sending one statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,8 +49,15 @@ pub enum Delivery {
 }
 
 impl Upstream {
+    pub(crate) const fn new(settings: &Settings) -> Self {
+        Self {
+            database: settings.database,
+            is_fenced: settings.refuses_clients,
+        }
+    }
+
     pub(crate) async fn is_healthy(&self) -> bool {
-        let request = Request::get("/health").header(header::HOST, self.0.to_string());
+        let request = Request::get("/health").header(header::HOST, self.database.to_string());
         let Ok(request) = request.body(Body::empty()) else {
             return false;
         };
@@ -64,7 +72,7 @@ impl Upstream {
     /// Sends a stored statement. It never adds credentials, so it grants no access that the peer lacked.
     pub(crate) async fn deliver(&self, statement: Vec<u8>) -> Delivery {
         let request = Request::post(QUERY_PATH)
-            .header(header::HOST, self.0.to_string())
+            .header(header::HOST, self.database.to_string())
             .header(header::CONTENT_TYPE, "application/json")
             .header(REPLICATED_HEADER, "true")
             .header("x-forwarded-for", next_forwarded_for());
@@ -110,11 +118,20 @@ impl Upstream {
     }
 
     async fn connect(&self) -> io::Result<TcpStream> {
-        let socket = match self.0 {
-            SocketAddr::V4(_) => TcpSocket::new_v4()?,
-            SocketAddr::V6(_) => TcpSocket::new_v6()?,
-        };
-        SockRef::from(&socket).set_mark(BYPASS_MARK)?;
-        socket.connect(self.0).await
+        let socket = own_socket(self.database.ip())?;
+        if self.is_fenced {
+            socket.bind((FENCE_SOURCE, 0).into())?;
+        }
+        socket.connect(self.database).await
     }
+}
+
+/// Returns a socket of this address's family that has the listener's mark.
+pub(super) fn own_socket(address: IpAddr) -> io::Result<TcpSocket> {
+    let socket = match address {
+        IpAddr::V4(_) => TcpSocket::new_v4()?,
+        IpAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    SockRef::from(&socket).set_mark(OWN_MARK)?;
+    Ok(socket)
 }

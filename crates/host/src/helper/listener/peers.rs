@@ -1,0 +1,165 @@
+//! Serves the diverted connections: stores replicated writes, and forwards other requests, so that a
+//! health check sees the real state of the database.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, Bytes, to_bytes};
+use axum::http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use socket2::SockRef;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::block_in_place;
+use tokio::time::{sleep, timeout};
+
+use super::rules::Mode;
+use super::upstream::{Delivery, QUERY_PATH, REPLICATED_HEADER, own_socket};
+use super::{Listener, POLL_INTERVAL, Settings};
+
+/// The Aegis database accepts request bodies of up to 10 MB.
+const BODY_MAX: usize = 10 << 20;
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
+const BACKLOG: u32 = 1024;
+
+/// Closes the connection, because any response would suggest that the database is running.
+#[derive(Debug, thiserror::Error)]
+#[error("the database did not respond")]
+struct NoResponse(Delivery);
+
+/// Opens a transparent socket for each address family in which a peer can reach the database.
+pub fn bind(settings: &Settings) -> io::Result<Vec<TcpListener>> {
+    let is_used = |loopback: &IpAddr| {
+        let is_same_family = |address: &IpAddr| address.is_ipv4() == loopback.is_ipv4();
+        // The IPv6 wildcard accepts both families.
+        (is_same_family(&settings.bind) || settings.bind == Ipv6Addr::UNSPECIFIED)
+            && settings.peers.iter().any(is_same_family)
+    };
+    let listen = |loopback: IpAddr| {
+        let socket = own_socket(loopback)?;
+        match loopback {
+            IpAddr::V4(_) => SockRef::from(&socket).set_ip_transparent_v4(true)?,
+            IpAddr::V6(_) => SockRef::from(&socket).set_ip_transparent_v6(true)?,
+        }
+        // A diverted connection has the database's port, and must not keep it from binding that.
+        socket.set_reuseaddr(true)?;
+        socket.bind((loopback, 0).into())?;
+        socket.listen(BACKLOG)
+    };
+    let loopbacks = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+    loopbacks.into_iter().filter(is_used).map(listen).collect()
+}
+
+/// Serves the diverted connections, and closes those that were made to the socket's own port.
+pub async fn accept(socket: TcpListener, listener: Arc<Listener>) {
+    let is_diverted = |local: SocketAddr| local.port() == listener.settings.database.port();
+    loop {
+        match socket.accept().await {
+            Ok((stream, _)) if stream.local_addr().is_ok_and(is_diverted) => {
+                listener
+                    .connections
+                    .spawn(timeout(CONNECTION_TIMEOUT, serve(stream, listener.clone())));
+            }
+            Ok(_) => {}
+            Err(_) => sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// Serves one request. Without keep-alive, the next one follows the rules of its own time.
+async fn serve(stream: TcpStream, listener: Arc<Listener>) {
+    let service = service_fn(|request| respond(&listener, request));
+    let connection = http1::Builder::new()
+        .keep_alive(false)
+        .serve_connection(TokioIo::new(stream), service);
+    let _ = connection.await;
+}
+
+async fn respond(
+    listener: &Arc<Listener>,
+    request: Request<Incoming>,
+) -> Result<Response<Body>, NoResponse> {
+    let (request, unavailable) = (request.map(Body::new), StatusCode::SERVICE_UNAVAILABLE);
+    let (method, path) = (request.method(), request.uri().path());
+    if method.is_safe() || path.starts_with("/api/v1/cluster/") {
+        return forward(listener, request).await;
+    }
+    // A client may share a peer's address.
+    if method != Method::POST
+        || path != QUERY_PATH
+        || !request.headers().contains_key(REPLICATED_HEADER)
+    {
+        let _writing = match listener.state.lock().await {
+            state if state.rules.mode() >= Mode::Closing => return Ok(reply(unavailable)),
+            _state => listener.forwarded_writes.token(),
+        };
+        return forward(listener, request).await;
+    }
+    let (parts, body) = request.into_parts();
+    let Ok(statement) = to_bytes(body, BODY_MAX).await else {
+        return Ok(reply(StatusCode::PAYLOAD_TOO_LARGE));
+    };
+    let writing = {
+        let state = listener.state.lock().await;
+        (state.queue.is_none() || state.is_overtaking).then(|| listener.forwarded_writes.token())
+    };
+    if let Some(_writing) = writing {
+        match forward(
+            listener,
+            Request::from_parts(parts, statement.clone().into()),
+        )
+        .await
+        {
+            Err(NoResponse(Delivery::NotApplied)) => {}
+            result => return result,
+        }
+    }
+    // A separate task, so that a peer that hangs up cannot interrupt a change of the rules.
+    Ok(reply(
+        match tokio::spawn(store(listener.clone(), statement)).await {
+            Ok(true) => StatusCode::OK,
+            _ => unavailable,
+        },
+    ))
+}
+
+/// Returns true once the statement is on disk and no later write can overtake it.
+async fn store(listener: Arc<Listener>, statement: Bytes) -> bool {
+    let mut state = listener.state.lock().await;
+    if state.rules.mode() == Mode::Off {
+        return false;
+    }
+    if listener.divert(&mut state, Mode::Diverting).await.is_err() {
+        listener.control.note_refusal();
+        return false;
+    }
+    state
+        .queue
+        .as_mut()
+        .is_some_and(|queue| block_in_place(|| queue.push(&statement)))
+}
+
+async fn forward(
+    listener: &Listener,
+    request: Request<Body>,
+) -> Result<Response<Body>, NoResponse> {
+    let response = listener.upstream.send(request).await.map_err(NoResponse)?;
+    Ok(response.map(Body::new))
+}
+
+fn reply(status: StatusCode) -> Response<Body> {
+    let mut response = Response::new(Body::from(format!(
+        r#"{{"success":{}}}"#,
+        status.is_success()
+    )));
+    *response.status_mut() = status;
+    response.headers_mut().insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/json"),
+    );
+    response
+}

@@ -1,0 +1,134 @@
+//! Lists and resets TCP sockets through the kernel's socket diagnostics (sock_diag(7)). Blocking.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+pub use netlink_packet_sock_diag::inet::StateFlags;
+use netlink_packet_sock_diag::inet::nlas::Nla;
+use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponse, SocketId};
+use netlink_packet_sock_diag::{
+    AF_INET, AF_INET6, IPPROTO_TCP, SOCK_DESTROY, SOCK_DIAG_BY_FAMILY, SockDiagMessage,
+};
+use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketType, netlink, recv, send, socket};
+
+/// The size of the receive buffer. The kernel's messages are a page or two at most.
+const BUFFER_LEN: usize = 64 * 1024;
+
+pub struct Socket(InetResponse);
+
+/// The data that a connection has carried.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Traffic {
+    pub sent_ago_ms: u32,
+    pub received_ago_ms: u32,
+    pub segments_sent: u32,
+    pub segments_received: u32,
+    pub unacknowledged_bytes: u32,
+}
+
+/// Returns the sockets of both address families that are in one of these states.
+pub fn sockets(states: StateFlags) -> io::Result<Vec<Socket>> {
+    let list = |family, id| query(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, family, id, states.clone());
+    let mut sockets = list(AF_INET, SocketId::new_v4())?;
+    sockets.extend(list(AF_INET6, SocketId::new_v6())?);
+    Ok(sockets)
+}
+
+impl Socket {
+    pub fn local(&self) -> SocketAddr {
+        let id = &self.0.header.socket_id;
+        (id.source_address.to_canonical(), id.source_port).into()
+    }
+
+    pub fn remote(&self) -> SocketAddr {
+        let id = &self.0.header.socket_id;
+        (id.destination_address.to_canonical(), id.destination_port).into()
+    }
+
+    /// Whether the local address is this one. Either address may be a wildcard.
+    pub fn is_at(&self, address: IpAddr, port: u16) -> bool {
+        let local = self.local();
+        local.port() == port
+            && (local.ip() == address || local.ip().is_unspecified() || address.is_unspecified())
+    }
+
+    /// Zero until a process has accepted the connection.
+    pub fn inode(&self) -> u64 {
+        self.0.header.inode.into()
+    }
+
+    /// The kernel shows marks only to a process with `CAP_NET_ADMIN`.
+    pub fn has_mark(&self, mark: u32) -> bool {
+        self.0.nlas.contains(&Nla::Mark(mark))
+    }
+
+    /// Reads `tcp_info` (`linux/tcp.h`) by offset, because the library's parser rejects the shorter
+    /// structure of older kernels.
+    pub fn traffic(&self) -> Option<Traffic> {
+        let info = self.0.nlas.iter().find_map(|attribute| match attribute {
+            Nla::TcpInfo(info) => Some(info),
+            _ => None,
+        })?;
+        let field = |offset: usize| Some(u32::from_ne_bytes(*info.get(offset..)?.first_chunk()?));
+        Some(Traffic {
+            sent_ago_ms: field(44)?,
+            received_ago_ms: field(52)?,
+            segments_received: field(152)?,
+            segments_sent: field(156)?,
+            unacknowledged_bytes: self.0.header.send_queue,
+        })
+    }
+
+    /// Ends the connection for both sides. Needs `CAP_NET_ADMIN` and `CONFIG_INET_DIAG_DESTROY`.
+    pub fn reset(&self) -> io::Result<()> {
+        let (family, id) = (self.0.header.family, self.0.header.socket_id.clone());
+        match query(SOCK_DESTROY, NLM_F_ACK, family, id, StateFlags::all()) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn query(
+    message_type: u16,
+    flags: u16,
+    family: u8,
+    socket_id: SocketId,
+    states: StateFlags,
+) -> io::Result<Vec<Socket>> {
+    let mut request = NetlinkMessage::from(SockDiagMessage::InetRequest(InetRequest {
+        family,
+        protocol: IPPROTO_TCP,
+        extensions: ExtensionFlags::INFO,
+        states,
+        socket_id,
+    }));
+    request.finalize();
+    (request.header.message_type, request.header.flags) = (message_type, NLM_F_REQUEST | flags);
+    let mut buffer = vec![0; BUFFER_LEN];
+    request.serialize(&mut buffer);
+    let protocol = Some(netlink::SOCK_DIAG);
+    let socket = socket(AddressFamily::NETLINK, SocketType::RAW, protocol)?;
+    send(&socket, &buffer[..request.buffer_len()], SendFlags::empty())?;
+
+    let mut sockets = Vec::new();
+    loop {
+        let (length, _) = recv(&socket, &mut buffer[..], RecvFlags::empty())?;
+        // A datagram holds one or more messages, each padded to four bytes.
+        let mut offset = 0;
+        while offset < length {
+            let message =
+                NetlinkMessage::deserialize(&buffer[offset..length]).map_err(io::Error::other)?;
+            offset += (message.header.length as usize).next_multiple_of(4);
+            match message.payload {
+                NetlinkPayload::InnerMessage(SockDiagMessage::InetResponse(response)) => {
+                    sockets.push(Socket(*response));
+                }
+                NetlinkPayload::Error(error) if error.code.is_some() => return Err(error.to_io()),
+                NetlinkPayload::Done(_) | NetlinkPayload::Error(_) => return Ok(sockets),
+                _ => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Observes the databases that this node replicates with: their addresses, their row counts, and the
+//! writes that are still on their way to them.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use aegis_updates_core::data::reading::Items;
+use aegis_updates_core::data::replication::RowGaps;
+use aegis_updates_core::data::unknown::Unknown;
+use futures_util::future::{join_all, try_join_all};
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::Protector;
+use super::replay::POLL_INTERVAL;
+use super::session::Session;
+use crate::helper::listener::Settings;
+use crate::process::launch::argument;
+use crate::process::proc;
+use crate::process::tcp::{self, StateFlags};
+use crate::storage::files::run_blocking;
+
+/// How long Aegis pauses in total between its attempts to reach one peer, and a margin for the next.
+const RETRY_PAUSES: Duration = Duration::from_millis(700);
+/// How long Aegis waits for a peer's response.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a difference in row counts must last. Writes in flight cause shorter ones.
+const GAP_CONFIRMATION: Duration = Duration::from_millis(800);
+const FIRST_COMPARISON_PAUSE: Duration = Duration::from_millis(10);
+/// Keeps a database that hangs from delaying a restart with a request that is not essential.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Session<'_> {
+    /// Returns the listener's settings, or `None` if it has nothing to do. The peers are those in
+    /// the database's `--peers` argument and the other cluster members.
+    pub(super) async fn listener_settings(&mut self) -> Result<Option<Settings>, Unknown> {
+        let protector = self.protector;
+        if !protector.adapter.can_refuse_clients() {
+            return Ok(None);
+        }
+        self.state.replicates = protector.replicates(self.state.replicates).await;
+        self.persist().await?;
+        let launch = self.state.last_launch();
+        let arguments = launch.map_or(&[][..], |launch| &launch.arguments);
+        let members = protector.link.peers().into_iter().map(|peer| peer.address);
+        let names: BTreeSet<String> = self
+            .replication_targets()
+            .into_iter()
+            .chain(members)
+            .filter(|peer| self.state.replicates && !peer.is_empty())
+            .collect();
+        let mut peers = BTreeSet::new();
+        // A peer whose name does not resolve may have been removed, and must not block the others.
+        let resolved = join_all(names.iter().map(lookup_host)).await;
+        for addresses in resolved.into_iter().flatten() {
+            peers.extend(addresses.map(|address| address.ip()));
+        }
+        if peers.is_empty() && !names.is_empty() {
+            return Err(Unknown::failed("no peer address resolves"));
+        }
+        // Connections to any loopback address come from these two.
+        if peers.iter().any(IpAddr::is_loopback) {
+            peers.extend([
+                IpAddr::from(Ipv4Addr::LOCALHOST),
+                Ipv6Addr::LOCALHOST.into(),
+            ]);
+        }
+        let database = resolve_one(&protector.address).await?;
+        let bind = match argument(arguments, &["--host", "-H"]) {
+            Some(host) => resolve_one(&format!("{host}:0")).await?.ip(),
+            None => database.ip(),
+        };
+        // The daemon's own requests are recognized by an IPv4 loopback address.
+        let refuses_clients = database.is_ipv4()
+            && (bind.is_ipv4() || bind.is_unspecified())
+            && std::net::UdpSocket::bind((database.ip(), 0)).is_ok();
+        Ok((refuses_clients || !peers.is_empty()).then_some(Settings {
+            database,
+            bind,
+            peers,
+            refuses_clients,
+        }))
+    }
+
+    /// Returns the `host:port` of each database that this one sends its writes to.
+    fn replication_targets(&self) -> Vec<String> {
+        let launch = self.state.last_launch().filter(|_| self.state.replicates);
+        let peers = launch.and_then(|launch| argument(&launch.arguments, &["--peers"]));
+        let peers = peers.unwrap_or_default();
+        let peers = peers
+            .split(',')
+            .map(str::trim)
+            .filter(|peer| !peer.is_empty());
+        peers.map(str::to_owned).collect()
+    }
+
+    /// Waits until the database has sent its last writes, which Aegis does after it has responded to
+    /// the client, and abandons when it stops.
+    pub(super) async fn await_outgoing_writes(&self) {
+        let (targets, began) = (self.replication_targets(), Instant::now());
+        let Some(hold) = self.state.hold.as_ref().filter(|_| !targets.is_empty()) else {
+            return;
+        };
+        let Ok(Some(process)) = self.protector.process.find_process().await else {
+            return;
+        };
+        // The pauses after a refusal cannot be observed, and they delay the write to the next peer.
+        let connected = timeout_at(
+            began + RETRY_PAUSES,
+            try_join_all(targets.iter().map(TcpStream::connect)),
+        );
+        let may_retry = !matches!(connected.await, Ok(Ok(_)));
+        let (pid, port) = (process.pid, hold.listener.database.port());
+        loop {
+            let limit = run_blocking(move || {
+                let was_computing = is_computing(pid);
+                if has_outgoing_connection(pid, port) {
+                    ATTEMPT_TIMEOUT
+                } else if may_retry || was_computing || is_computing(pid) {
+                    RETRY_PAUSES
+                } else {
+                    Duration::ZERO
+                }
+            });
+            if limit.await <= began.elapsed() {
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Whether a thread is running or waiting for the disk, as it is while it prepares a request.
+fn is_computing(pid: u32) -> bool {
+    let threads = procfs::process::Process::new(pid.cast_signed()).and_then(|it| it.tasks());
+    let mut threads = threads.into_iter().flatten().flatten();
+    threads.any(|thread| {
+        thread
+            .stat()
+            .is_ok_and(|stat| matches!(stat.state, 'R' | 'D'))
+    })
+}
+
+/// Whether the process is connecting to a server, or waiting for the first response of one.
+fn has_outgoing_connection(pid: u32, own_port: u16) -> bool {
+    let mut sockets =
+        tcp::sockets(StateFlags::SYN_SENT | StateFlags::ESTABLISHED).unwrap_or_default();
+    sockets.retain(|it| {
+        it.local().port() != own_port && it.traffic().is_some_and(|it| it.segments_received == 0)
+    });
+    let inodes: Vec<_> = sockets.iter().map(tcp::Socket::inode).collect();
+    proc::holds_any_socket(pid, &inodes)
+}
+
+impl Protector {
+    /// Whether peers can replicate to this node. A database that does not respond is taken to be as
+    /// it was last seen. If it replicated then, waiting for it would only delay the protection.
+    pub(super) async fn replicates(&self, last_seen: bool) -> bool {
+        let limit = if last_seen {
+            QUERY_TIMEOUT
+        } else {
+            Duration::MAX
+        };
+        let response = timeout(limit, self.adapter.accepts_replication()).await;
+        response.ok().flatten().unwrap_or(last_seen)
+    }
+
+    /// Returns the lasting differences from the peers' row counts. Compares only until none is left
+    /// beyond `known`.
+    pub(super) async fn row_gaps(&self, known: &RowGaps) -> RowGaps {
+        let (began, mut pause) = (Instant::now(), FIRST_COMPARISON_PAUSE);
+        let mut gaps = self.compare_rows().await;
+        while !gaps.since(known).is_empty() {
+            sleep(pause.min(GAP_CONFIRMATION.saturating_sub(began.elapsed()))).await;
+            gaps.confirm(&self.compare_rows().await);
+            pause *= 2;
+            if began.elapsed() >= GAP_CONFIRMATION {
+                break;
+            }
+        }
+        gaps
+    }
+
+    async fn compare_rows(&self) -> RowGaps {
+        let peers =
+            self.link.peers().into_iter().map(|peer| async move {
+                Some((peer.name, self.count_rows(&peer.address).await?))
+            });
+        match tokio::join!(self.count_rows(&self.address), join_all(peers)) {
+            (Some(local), peers) => RowGaps::between(&local, peers.into_iter().flatten()),
+            (None, _) => RowGaps::default(),
+        }
+    }
+
+    async fn count_rows(&self, address: &str) -> Option<Items> {
+        timeout(QUERY_TIMEOUT, self.adapter.row_counts(address))
+            .await
+            .ok()?
+    }
+}
+
+/// Resolves `host:port`, and prefers IPv4 because `localhost` often lists both families.
+pub(crate) async fn resolve_one(address: &str) -> Result<SocketAddr, Unknown> {
+    let addresses = lookup_host(address)
+        .await
+        .map_err(|error| Unknown::failed(format!("cannot resolve {address}: {error}")))?;
+    addresses
+        .min_by_key(SocketAddr::is_ipv6)
+        .ok_or_else(|| Unknown::failed(format!("{address} has no IP address")))
+}
