@@ -11,7 +11,7 @@ use super::situation::Situation;
 use super::unknown::Unknown;
 
 pub(super) enum Outcome {
-    Proven(Restore),
+    Proven(Box<Restore>),
     /// Another attempt may succeed.
     Interrupted(Unknown),
     Impossible,
@@ -43,11 +43,11 @@ pub(super) fn convert(facts: &Facts, model: &str) -> Result<Outcome, Stop> {
     if !(0..readers.len()).all(reads_all) {
         return Ok(Outcome::Impossible);
     }
-    Ok(Outcome::Proven(Restore {
+    Ok(Outcome::Proven(Box::new(Restore {
         copy: copy.clone(),
         models: Some([model.to_owned()].into()),
         expected: trial.step(0).ok().cloned(),
-    }))
+    })))
 }
 
 /// Whether the writer has exported all that the node should hold. A conversion would otherwise make

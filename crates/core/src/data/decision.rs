@@ -199,7 +199,7 @@ fn roll_back(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
         (_, None) => false,
     };
     if gets_own_files {
-        return Ok(Vec::new());
+        return evidence::only_unsaved(facts);
     }
     if facts.task.policy.skip_rehearsal {
         return Ok(roll_back_unrehearsed(facts, copy, start));
@@ -254,7 +254,7 @@ fn convert_unreadable(
     for model in models_of(&evidence.unreadable) {
         match convert(facts, &model)? {
             Outcome::Proven(restore) => {
-                start.restores.push(restore);
+                start.restores.push(*restore);
                 // The export comes from the live process, so it has the unsaved records too.
                 evidence.unsaved.retain(|loss| loss.model != model);
                 evidence.unreadable.retain(|loss| loss.model != model);
@@ -277,7 +277,7 @@ fn as_rehearsed(facts: &Facts) -> Result<Option<Vec<Restore>>, Stop> {
     let mut conversions = Vec::new();
     for model in models {
         match convert(facts, model)? {
-            Outcome::Proven(restore) => conversions.push(restore),
+            Outcome::Proven(restore) => conversions.push(*restore),
             Outcome::Interrupted(_) | Outcome::Impossible => return Ok(None),
         }
     }

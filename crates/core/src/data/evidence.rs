@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::copy::CopyId;
+use super::copy::{CopyId, CopyKind};
 use super::facts::{Facts, Files, Live, Stage, Stop, Trial, TrialOutcome};
 use super::reading::{Amount, Loss, Reading, merge, models_of};
 use super::reasons::{Finding, Hold};
@@ -43,7 +43,7 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
         if forecasts(facts) {
             evidence
                 .findings
-                .extend(forecast(facts, reading, trial.step(step + 1)));
+                .extend(forecast(facts, reading, trial.step(step + 1))?);
         }
         if compares_values(facts) {
             evidence.findings.extend(uncompared(pair(facts)?));
@@ -62,6 +62,19 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
     let torn = torn.into_iter().map(|model| Finding::Torn { model });
     evidence.findings.extend(torn);
     Ok(evidence)
+}
+
+/// Returns what only the live process holds, for a rollback that needs no trial otherwise. Unchanged
+/// files say nothing about those records. The rollback proceeds if the trial cannot run.
+pub(super) fn only_unsaved(facts: &Facts) -> Result<Vec<Loss>, Stop> {
+    let can_check = facts.layout.saves_regularly && facts.counted().is_some();
+    if !can_check || !facts.is_rehearsal() || facts.task.policy.skip_rehearsal {
+        return Ok(Vec::new());
+    }
+    match gather(facts) {
+        Err(Stop::Hold(Hold::NotRehearsed(_))) => Ok(Vec::new()),
+        evidence => Ok(evidence?.unsaved),
+    }
 }
 
 /// Compares versions as the check after the restart does. An unknown version is left to that check.
@@ -141,18 +154,14 @@ fn unreadable(
     let is_stored = |loss: &Loss| !facts.layout.in_memory.contains(&loss.model);
     let nothing = Reading::default();
     let earlier = facts.earlier.as_ref().unwrap_or(&nothing);
-    // This is all that can be known if the writer cannot be asked, or may itself have lost the data.
-    let damage = || {
-        let damage = target.damage_since(earlier).into_iter();
-        damage.filter(is_stored).collect::<Vec<_>>()
-    };
+
     let mut losses = Vec::new();
     if let Situation::Exposed { missing } = &facts.situation {
         let missing = missing.iter().filter_map(|loss| match facts.earlier {
             Some(_) => earlier.loss(&loss.model, target),
             None => Some(loss.clone()),
         });
-        losses = merge(missing.collect(), damage());
+        losses = merge(missing.collect(), damage(facts, target)?);
     }
     let counted = facts.counted();
     let unread = counted.map_or_else(Vec::new, |live| target.newly_unread(live));
@@ -173,7 +182,7 @@ fn unreadable(
     };
     let control = match (control, counted) {
         (Ok(control), _) => control,
-        (Err(_), None) => return Ok(merge(losses, damage())),
+        (Err(_), None) => return Ok(merge(losses, damage(facts, target)?)),
         // The running process is the only reader that is left. Its count is exact after the drain,
         // and the decision is made again then.
         (Err(_), Some(_)) if facts.is_rehearsal() && facts.task.is_rollback => {
@@ -203,20 +212,41 @@ fn unreadable(
     Ok(merge(merge(losses, compared), unread))
 }
 
+/// Returns the damage that the target finds in the stored models. This is all that can be known if the
+/// writer cannot be asked, or may itself have lost the data.
+fn damage(facts: &Facts, target: &Reading) -> Result<Vec<Loss>, Stop> {
+    let mut damage = target.damage_since(facts.earlier.as_ref().unwrap_or(&Reading::default()));
+    // Without an earlier count, only a copy shows which files were unreadable before the update.
+    let copies = facts
+        .copies
+        .iter()
+        .filter(|it| matches!(it.kind, CopyKind::BeforeUpdate | CopyKind::WholeDirectory));
+    if facts.earlier.is_none()
+        && !damage.is_empty()
+        && let Some(copy) = copies.max_by_key(|it| it.created_unix_ms)
+        && let trial = Trial::new(&Files::Copy(copy.id.clone()), copy.binary.as_slice())
+        && let Ok(before) = facts.trial(trial)?.step(0)
+    {
+        damage = target.newly_unread(before);
+    }
+    damage.retain(|loss| !facts.layout.in_memory.contains(&loss.model));
+    Ok(damage)
+}
+
 /// Returns what the target lacks of what the writer read just before it.
 fn compare(facts: &Facts, control: &Reading, target: &Reading) -> Result<Vec<Loss>, Stop> {
     let mut losses = Vec::new();
     for loss in control.losses(target) {
         // Records can expire between the two steps. If so, the writer no longer reads them either.
         if loss.all_items(|model, item| control.may_expire(model, item))
-            && let Ok(later) = facts
-                .trial(Trial::new(&facts.files(), &[facts.writer]))?
-                .step(0)
+            && let Ok(later) = facts.confirming_trial(&[facts.writer], &loss.model)?.step(0)
+// Clients may have written new ones since, so the target gets newer files too.
+&& let Ok(again) = facts.confirming_trial(&[facts.task.target], &loss.model)?.step(0)
         {
             let mut unexpired = later.clone();
             unexpired
                 .retain(|model, item, _| control.count(model, item) > target.count(model, item));
-            losses.extend(unexpired.loss(&loss.model, target));
+            losses.extend(unexpired.loss(&loss.model, again));
         } else {
             losses.push(loss);
         }
@@ -225,15 +255,36 @@ fn compare(facts: &Facts, control: &Reading, target: &Reading) -> Result<Vec<Los
 }
 
 /// Returns what a rollback would convert or lose, and how long its restart took.
-fn forecast(facts: &Facts, new: &Reading, old: Result<&Reading, &str>) -> Vec<Finding> {
+fn forecast(
+    facts: &Facts,
+    new: &Reading,
+    old: Result<&Reading, &str>,
+) -> Result<Vec<Finding>, Stop> {
     let Ok(old) = old else {
-        return vec![Finding::RollbackWouldLose(Vec::new())];
+        return Ok(vec![Finding::RollbackWouldLose(Vec::new())]);
+    };
+    let mut losses = Vec::new();
+    for loss in new.losses(old) {
+        // Records that expired between the two steps are gone before a second trial begins.
+        if loss.all_items(|model, item| new.may_expire(model, item))
+            && let again =
+                facts.confirming_trial(&[facts.task.target, facts.writer], &loss.model)?
+            && let (Ok(new), Ok(old)) = (again.step(0), again.step(1))
+        {
+            losses.extend(new.loss(&loss.model, old));
+        } else {
+            losses.push(loss);
+        }
+    }
+    let before = match facts.counted() {
+        None if compares_values(facts) => pair(facts)?.step(0).ok(),
+        live => live,
     };
     let can_convert = |loss: &Loss| {
         facts.layout.convertible.contains(&loss.model)
-            && new.reads_all_files(&loss.model, facts.counted().unwrap_or(&Reading::default()))
+            && new.reads_all_files(&loss.model, before.unwrap_or(&Reading::default()))
     };
-    let (converted, lost): (Vec<_>, Vec<_>) = new.losses(old).into_iter().partition(can_convert);
+    let (converted, lost): (Vec<_>, Vec<_>) = losses.into_iter().partition(can_convert);
     let converted = converted
         .into_iter()
         .map(|Loss { model, .. }| Finding::RollbackConverts { model });
@@ -241,7 +292,7 @@ fn forecast(facts: &Facts, new: &Reading, old: Result<&Reading, &str>) -> Vec<Fi
     let restart = old.run.as_ref().map(|run| Finding::RollbackRestart {
         took_ms: run.restart_ms,
     });
-    converted.chain(lost).chain(restart).collect()
+    Ok(converted.chain(lost).chain(restart).collect())
 }
 
 /// Returns the stored models for which the rehearsal of a rollback says nothing about the files as

@@ -202,6 +202,24 @@ impl Facts {
         }
     }
 
+    /// Returns a further trial after a shortfall in `model`. If it fails, the refusal does
+    /// not advise skipping trials.
+    pub(super) fn confirming_trial(
+        &self,
+        binaries: &[Digest],
+        model: &str,
+    ) -> Result<&TrialOutcome, Stop> {
+        // Naming the model also keeps the first trial from being taken as the answer.
+        let trial = Trial {
+            digests: [model.to_owned()].into(),
+            ..Trial::new(&self.files(), binaries)
+        };
+        match self.trial(trial) {
+            Err(Stop::Hold(Hold::NotRehearsed(why))) => Err(Hold::Failed(why).into()),
+            result => result,
+        }
+    }
+
     /// Returns the models whose files may differ from those in `copy`.
     pub(super) fn changed_since(&self, copy: &CopyId) -> Result<BTreeSet<String>, Stop> {
         match &self.files() {

@@ -31,7 +31,7 @@ pub struct Reading {
     pub unsaved: BTreeSet<String>,
     /// The items whose counts changed while they were sampled, each after its model.
     pub changing: BTreeSet<(String, String)>,
-    /// The items of approximate models in which no record expires within the next hours.
+    /// The items of approximate models of which at most half expires within the next hours.
     pub lasting: BTreeSet<(String, String)>,
     /// A request was still running when clients were shut out, and may take effect after this count.
     pub has_running_request: bool,

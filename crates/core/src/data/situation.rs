@@ -35,7 +35,9 @@ impl Situation {
         target: Digest,
         in_memory: &BTreeSet<String>,
     ) -> Self {
-        let Some(restart) = records.restart.as_ref().filter(|it| it.started.is_some()) else {
+        // The restore of a `--back-up-data` copy gives a verified binary its own files back.
+        let restart = records.restart.as_ref().filter(|it| !it.is_unchecked);
+        let Some(restart) = restart.filter(|it| it.started.is_some()) else {
             return Self::Verified;
         };
         let mut missing = restart.missing.clone();

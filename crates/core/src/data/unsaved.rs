@@ -1,7 +1,7 @@
 //! Finds the records that the live process holds and its files do not give back (R11). Any restart
 //! loses them, whichever binary follows.
 
-use super::facts::{Facts, Question, Stop};
+use super::facts::{Facts, Question, Stop, Trial};
 use super::reading::{Amount, Loss, Reading};
 use super::reasons::Hold;
 use super::situation::Situation;
@@ -57,10 +57,20 @@ fn confirm(facts: &Facts, mut held: Reading, target: &Reading) -> Result<Vec<Los
         Some(Ok(later)) => keep_steady(&mut held, later),
         Some(Err(why)) => return Err(Hold::Failed(why.clone()).into()),
     }
-    let mut losses = held.losses(target);
+    if held.models.is_empty() {
+        return Ok(Vec::new());
+    }
+    // The target may have followed the writer in its trial, and the writer's start may drop records.
+    let alone = facts.trial(Trial::new(&facts.files(), &[facts.task.target]))?;
+    let mut losses = held.losses(alone.step(0).unwrap_or(target));
     for loss in &mut losses {
-        if let Amount::Records { is_unsaved, .. } = &mut loss.amount {
+        if let Amount::Records {
+            is_unsaved, total, ..
+        } = &mut loss.amount
+        {
             *is_unsaved = true;
+            let live = facts.counted().and_then(|live| live.total(&loss.model));
+            *total = live.unwrap_or(*total);
         }
     }
     Ok(losses)

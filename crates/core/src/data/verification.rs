@@ -119,15 +119,18 @@ impl Expected {
     /// Whether going back would recover none of these records (R12).
     fn is_final(&self, loss: &Loss, actual: &Reading) -> bool {
         let model = &loss.model;
-        match (&self.source, &self.control) {
+        let control = self.control.as_ref().filter(|it| it.items(model).is_some());
+        match (&self.source, control) {
             (_, Some(control)) => {
-                control.items(model).is_some()
-                    && control.loss(model, actual).is_none()
+                control.loss(model, actual).is_none()
                     && !models_of(&actual.newly_unread(control)).contains(model)
             }
             (Some(_), None) => false,
-            // An irreversible update has no copy, and expiry must not fail it.
-            (None, None) => loss.all_items(|model, item| self.reading.may_expire(model, item)),
+            // Expiry must not fail a node that has no other binary or no copy to go back to.
+            (None, None) => {
+                loss.all_items(|model, item| self.reading.may_expire(model, item))
+                    && !models_of(&actual.newly_unread(&self.reading)).contains(model)
+            }
         }
     }
 }

@@ -83,7 +83,7 @@ pub(super) async fn compare(
         actual = host.count(Sampling::Settled).await?;
         verdict = judge(&expected, &actual, &tolerance);
     }
-    read_sources(host, restart, &mut expected, &verdict).await?;
+    read_sources(host, restart, (binary, &actual), &mut expected, &verdict).await?;
     Ok((judge(&expected, &actual, &tolerance), Some(actual)))
 }
 
@@ -103,6 +103,7 @@ fn release_broke_login(host: &mut impl DataHost, restart: &Restart, binary: Dige
 async fn read_sources(
     host: &mut impl DataHost,
     restart: &Restart,
+    (binary, actual): (Digest, &Reading),
     expected: &mut [Expected],
     verdict: &Verdict,
 ) -> Result<(), Unknown> {
@@ -113,29 +114,36 @@ async fn read_sources(
     }));
     // Secrets are compared with their export.
     let shrunk = &shrunk - &host.layout().in_memory;
+    let has_run_alone = binary == restart.origin.binary
+        && restart.saved.is_empty()
+        && host.layout().storage == Storage::Directory;
     for part in expected {
-        if let Some((copy, reader)) = &part.source
-            && shrunk
-                .iter()
-                .any(|model| part.reading.models.contains_key(model))
+        if !part
+            .reading
+            .models
+            .keys()
+            .any(|model| shrunk.contains(model))
         {
-            let trial = Trial::new(&Files::Copy(copy.clone()), &[*reader]);
+            continue;
+        }
+        if let Some((copy, reader)) = part.source.clone() {
+            let trial = Trial::new(&Files::Copy(copy), &[reader]);
+            let explains = |loss| is_explained(loss, &part.reading, &part.reading);
+            let is_harmless = verdict.missing.iter().all(explains);
             let outcome = match run_trial(host, &restart.task, &trial).await {
                 // A killed helper must not turn expiry into missing data, which blames the release.
-                Err(why @ Unknown::Failed { .. })
-                    if verdict
-                        .missing
-                        .iter()
-                        .all(|loss| is_explained(loss, &part.reading, &part.reading)) =>
-                {
-                    return Err(why);
-                }
+                Err(why @ Unknown::Failed { .. }) if is_harmless => return Err(why),
                 outcome => outcome.unwrap_or_default(),
             };
-            part.control = outcome
-                .step(0)
-                .ok()
-                .map(|it| it.only(|model| shrunk.contains(model)));
+            let control = outcome.step(0).ok();
+            part.control = control.map(|it| it.only(|model| shrunk.contains(model)));
+            // Expiry must not fail a rollback or a restart, on a host that cannot run the trial.
+            part.source
+                .take_if(|_| reader == binary || restart.task.is_rollback);
+        } else if has_run_alone {
+            // There is nothing to go back to. But clients would overwrite a damaged file.
+            let damaged = models_of(&actual.damage_since(&part.reading));
+            part.control = Some(actual.only(|it| shrunk.contains(it) && !damaged.contains(it)));
         }
     }
     Ok(())

@@ -40,7 +40,7 @@ pub async fn retire_whole_copies(host: &mut impl DataHost, good: Digest) -> Resu
         is_irreversible: false,
     };
     for copy in expiry::unusable(&copies, reachable, &expiry::Retained::new()) {
-        if host.process().await? == Process::Running(good) {
+        if !host.load().await?.needs(&copy) && host.process().await? == Process::Running(good) {
             host.delete(&copy).await?;
         }
     }

@@ -90,9 +90,11 @@ async fn save_and_restore(
     let pending = pending.filter(|_| restart.task.target == binary);
     let fence = host.fence();
     let pending = match pending {
-        // A restore is harmless only if no client has written since it was decided.
+        // A restore is harmless only if no client has written since it was decided. An operator's rollback
+        // of `--back-up-data` discards those writes anyway.
         Some(pending)
             if pending.start.restores.is_empty()
+                || pending.start.restores_whole_directory && !restart.task.policy.recovery
                 || !records.is_checked()
                 || is_unbroken(pending.fence.as_ref(), fence.as_ref()) =>
         {
@@ -179,20 +181,24 @@ async fn save(
     if host.layout().storage != Storage::Directory || task.is_irreversible {
         return Ok(None);
     }
-    let is_first = restart.started.is_none();
     let writer = restart.started.unwrap_or(restart.origin.binary);
+    // The origin's binary may have started again before any copy was made.
+    let is_first = restart.origin.copy.is_none() && writer == restart.origin.binary;
     let whole_copy = whole_copy.filter(|(_, binary)| is_first && *binary == writer);
     let whole_copy = whole_copy.map(|(id, _)| id);
     let is_whole = pending.start.restores_whole_directory;
-    let id = match (&pending.save, pending.start.restores.first()) {
-        (Some(id), _) => id.clone(),
-        (None, Some(restore)) if is_whole => restore.copy.replaced(),
-        (None, _) => {
+    let restored = pending.start.restores.first().filter(|_| is_whole);
+    let name = restored
+        .map(|it| it.copy.replaced())
+        .or(whole_copy.cloned());
+    let id = match &pending.save {
+        Some(id) => id.clone(),
+        None => {
             let copies = host.copies().await?;
             let numbers = copies.iter().filter_map(|copy| copy.id.number());
             records.last_copy = numbers.fold(records.last_copy, u64::max) + 1;
-            let unused = whole_copy.filter(|id| copies.iter().all(|copy| copy.id != **id));
-            unused.map_or_else(|| CopyId::numbered(records.last_copy), Clone::clone)
+            let unused = name.filter(|id| copies.iter().all(|copy| copy.id != *id));
+            unused.unwrap_or_else(|| CopyId::numbered(records.last_copy))
         }
     };
     records.restart = Some(Restart {
@@ -259,8 +265,8 @@ pub(super) async fn finish_restores(
     host: &mut impl DataHost,
     records: &mut Records,
 ) -> Result<(), Unknown> {
-    let restart = records.restart.clone();
-    let Some(mut restart) = restart.filter(|restart| !restart.unfinished.is_empty()) else {
+    let is_due = |it: &Restart| !it.unfinished.is_empty() || it.is_unchecked;
+    let Some(mut restart) = records.restart.clone().filter(is_due) else {
         return Ok(());
     };
     // An operator can lift the start lock. Files must not change under the process.
@@ -276,12 +282,11 @@ pub(super) async fn finish_restores(
             result => result?,
         }
     }
-    let restored = std::mem::take(&mut restart.unfinished);
-    let is_whole = restart.is_unchecked;
-    records.restart = Some(restart);
+    restart.unfinished.clear();
+    records.restart = Some(restart.clone());
     host.store(records).await?;
     // Otherwise the next rollback to this binary would restore the `--back-up-data` copy again.
-    for restore in restored.iter().filter(|_| is_whole) {
+    for restore in restart.restores.iter().filter(|_| restart.is_unchecked) {
         host.delete(&restore.copy).await?;
     }
     Ok(())
