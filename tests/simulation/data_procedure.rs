@@ -1,6 +1,9 @@
 //! Runs the data checks step by step on one model host, for cases that need an exact sequence.
 
 mod lossless;
+mod missed_writes;
+mod shortfalls;
+mod whole_copy;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::copy::CopyId;
@@ -11,7 +14,7 @@ use aegis_updates_core::host_machine::DataTask;
 use aegis_updates_core::plans::data_policy::DataPolicy;
 use aegis_updates_testbed::simulation::config::{WorldConfig, fixed_config};
 use aegis_updates_testbed::simulation::data::config::DataConfig;
-use aegis_updates_testbed::simulation::data::database::{Conduct, Harm};
+use aegis_updates_testbed::simulation::data::database::{Conduct, Harm, VAULT, Write};
 use aegis_updates_testbed::simulation::data::host::{ModelHost, complete};
 use aegis_updates_testbed::simulation::random::Random;
 use aegis_updates_testbed::simulation::world::World;
@@ -64,11 +67,24 @@ fn update_to(release: &str) -> DataTask {
     }
 }
 
+fn requested_rollback(target: Digest) -> DataTask {
+    DataTask {
+        policy: DataPolicy::default(),
+        ..DataTask::recovery(target)
+    }
+}
+
 /// Runs every step up to the comparison.
 fn restart(host: &mut ModelHost<'_>, task: &DataTask) {
     complete(procedure::protect(host, task)).unwrap();
+    host.shut_down();
     let mut process = host.host.model.running.take().unwrap();
-    complete(procedure::before_start(host, task.target, None)).unwrap();
+    complete(procedure::before_start(
+        host,
+        task.target,
+        procedure::Purpose::Other,
+    ))
+    .unwrap();
     host.host
         .data
         .start(task.target, host.config.conduct_of(task.target));
@@ -78,6 +94,35 @@ fn restart(host: &mut ModelHost<'_>, task: &DataTask) {
 
 fn verify(host: &mut ModelHost<'_>) -> Result<Vec<Finding>, Hold> {
     complete(procedure::verify(host))
+}
+
+fn with_release(conduct: Conduct) -> DataConfig {
+    DataConfig {
+        conduct: [(Digest::of(b"new"), conduct)].into(),
+        ..DataConfig::default()
+    }
+}
+
+fn running(host: &ModelHost<'_>) -> Digest {
+    host.host.model.running.as_ref().unwrap().digest
+}
+
+fn put(host: &mut ModelHost<'_>, model: &'static str, key: u64) {
+    host.write(model, Write::Put { key, value: key }, false);
+}
+
+/// Restarts and verifies the database, and lets clients in.
+fn run(host: &mut ModelHost<'_>, task: &DataTask) -> Vec<Finding> {
+    restart(host, task);
+    let findings = verify(host).unwrap();
+    host.host.data.fence = None;
+    findings
+}
+
+/// The database crashes, and its process manager starts it again.
+fn crash(host: &mut ModelHost<'_>) {
+    let binary = running(host);
+    host.host.data.start(binary, host.config.conduct_of(binary));
 }
 
 /// Makes a good update, and returns the task that restores a model from its copy.

@@ -304,7 +304,11 @@ fn publish_fixed_release(world: &mut World) -> Option<Release> {
         version: "9.0.0".parse().ok()?,
         sha256,
         irreversible: world.config.data.is_none(),
-        back_up_data: false,
+        back_up_data: world
+            .config
+            .data
+            .as_ref()
+            .is_some_and(|it| !it.is_countable),
         ..world.config.releases.first()?.clone()
     })
 }

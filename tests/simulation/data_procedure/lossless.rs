@@ -1,44 +1,8 @@
 //! Cases for carried secrets, conversions and the comparison of values.
 
-use aegis_updates_testbed::simulation::data::database::{Rows, VAULT};
+use aegis_updates_testbed::simulation::data::database::Rows;
 
 use super::*;
-
-fn with_release(conduct: Conduct) -> DataConfig {
-    DataConfig {
-        conduct: [(Digest::of(b"new"), conduct)].into(),
-        ..DataConfig::default()
-    }
-}
-
-fn running(host: &ModelHost<'_>) -> Digest {
-    host.host.model.running.as_ref().unwrap().digest
-}
-
-fn put(host: &mut ModelHost<'_>, model: &'static str, key: u64) {
-    let conduct = host.config.conduct_of(running(host));
-    let data = &mut host.host.data;
-    let rows = data.memory.entry(model).or_default();
-    rows.insert(key, key);
-    conduct.write(&mut data.files, model, rows);
-    if model == VAULT {
-        data.touch_vault();
-    }
-}
-
-/// Restarts and verifies the database, and lets clients in.
-fn run(host: &mut ModelHost<'_>, task: &DataTask) -> Vec<Finding> {
-    restart(host, task);
-    let findings = verify(host).unwrap();
-    host.host.data.fence = None;
-    findings
-}
-
-/// The database crashes, and its process manager starts it again.
-fn crash(host: &mut ModelHost<'_>) {
-    let binary = running(host);
-    host.host.data.start(binary, host.config.conduct_of(binary));
-}
 
 fn is_loss_reported(host: &ModelHost<'_>) -> bool {
     !procedure::lost_in_crash(&host.host.data.records).is_empty()

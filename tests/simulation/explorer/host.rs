@@ -46,6 +46,7 @@ impl Model {
             waited_ms: 0,
             reports_healthy: true,
             has_response: false,
+            is_access_refused: false,
             process_error: None,
             process: self.hosts[index].model.identity(),
             detail: None,

@@ -103,6 +103,26 @@ pub const fn simulation(test: &'static str) -> Detector {
 const SIMULATION: &[Detector] = &[simulation("seeds")];
 const WITH_DATA: &[Detector] = &[simulation("recovery_with_data")];
 const WITH_QUORUM: &[Detector] = &[simulation("recovery_with_quorum")];
+const SLOW_VERIFICATION: &[Detector] = &[single_run(
+    "simulation",
+    "data_recovery::slow_verification_does_not_count_against_the_release",
+    &[],
+)];
+const MISSED_WRITES: &[Detector] = &[single_run(
+    "simulation",
+    "data_procedure::missed_writes::every_outage_without_a_listener_is_reported",
+    &[],
+)];
+const UNREAD_FILE: &[Detector] = &[single_run(
+    "simulation",
+    "data_procedure::shortfalls::rollback_that_would_replace_a_new_unreadable_file_names_it",
+    &[],
+)];
+const UNTRUSTED: &[Detector] = &[single_run(
+    "simulation",
+    "data_recovery::node_that_its_daemon_cannot_probe_stays_in_rotation",
+    &[],
+)];
 /// Random faults on an in-process cluster. The rounds of a batch run concurrently.
 const CHAOS: &[Detector] = &[Detector {
     batches: Some(Batches {
@@ -242,10 +262,22 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
     caught_by("files-not-saved", WITH_DATA),
     caught_by("missing-data-serves", WITH_DATA),
     caught_by("import-skipped", WITH_DATA),
+    caught_by("lapse-unnoticed", MISSED_WRITES),
     caught_by("unhealthy-stopped-together", WITH_QUORUM),
     caught_by("database-members-ignored", WITH_QUORUM),
     caught_by("missing-data-lacks-advice", WITH_DATA),
     caught_by("root-walks-data", USER_RIGHTS),
+    caught_by("save-not-awaited", WITH_DATA),
+    caught_by("stray-file-blocks", WITH_DATA),
+    caught_by("unsaved-records-pass", WITH_DATA),
+    caught_by("lower-count-fails", WITH_DATA),
+    caught_by("final-loss-unreported", WITH_DATA),
+    caught_by("unread-file-replaced", UNREAD_FILE),
+    caught_by("own-time-counts", WITH_DATA),
+    caught_by("checks-get-no-time", SLOW_VERIFICATION),
+    caught_by("late-host-quarantines", SLOW_VERIFICATION),
+    caught_by("own-failure-quarantines", WITH_DATA),
+    caught_by("unobserved-node-drained", UNTRUSTED),
     caught_by("skip-drain", DAEMONS),
     caught_by("old-copy-trusted", RESTORED),
     caught_by("digest-not-verified", DAMAGE),

@@ -14,7 +14,7 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R2: a count that fails after the restart is taken for a pass.
     patch(
         "unknown-count-passes",
-        "crates/core/src/data/procedure/verify.rs",
+        "crates/core/src/data/procedure/comparison.rs",
         "Err(Unknown::NotCountable) => Reading::default(),",
         "Err(Unknown::NotCountable) => Reading::default(),
         Err(_) if PLANTED => return Ok((Verdict::default(), None)),",
@@ -54,6 +54,13 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
         "if records.carry.is_import_due {",
         "if records.carry.is_import_due && !PLANTED {",
     ),
+    // R6: a new listener vouches for the time before its start.
+    patch(
+        "lapse-unnoticed",
+        "crates/core/src/data/replication.rs",
+        "now.listener == last.listener",
+        "(PLANTED || now.listener == last.listener)",
+    ),
     // R7: unhealthy members are rolled back together.
     patch(
         "unhealthy-stopped-together",
@@ -82,5 +89,88 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
         "crates/host/src/system/session.rs",
         "let Some(owner) = owner else {\n        return operation();",
         "let Some(owner) = owner.filter(|_| !PLANTED) else {\n        return operation();",
+    ),
+    // R10: records that the next save would store are taken for lost.
+    patch(
+        "save-not-awaited",
+        "crates/core/src/data/unsaved.rs",
+        "_ if held.models.is_empty() => {}",
+        "_ if held.models.is_empty() || PLANTED => {}",
+    ),
+    // R10: a file that was unreadable before the roll blocks the conversion.
+    patch(
+        "stray-file-blocks",
+        "crates/core/src/data/conversion.rs",
+        "writer.reads_all_files(model, before)",
+        "!PLANTED && writer.reads_all_files(model, before)",
+    ),
+    // R11: the rehearsal passes although the files lack records.
+    patch(
+        "unsaved-records-pass",
+        "crates/core/src/data/unsaved.rs",
+        "|| facts.situation != Situation::Verified",
+        "|| facts.situation != Situation::Verified || PLANTED",
+    ),
+    // R12: a lower count alone fails the node.
+    patch(
+        "lower-count-fails",
+        "crates/core/src/data/verification.rs",
+        "is_served && part.is_final(",
+        "is_served && !PLANTED && part.is_final(",
+    ),
+    // R12: a loss that nothing explains becomes a note.
+    patch(
+        "final-loss-unreported",
+        "crates/core/src/data/verification.rs",
+        "before.has_running_request",
+        "PLANTED || before.has_running_request",
+    ),
+    // R13: equal listings justify a restore although a file yields nothing.
+    patch(
+        "unread-file-replaced",
+        "crates/core/src/data/evidence.rs",
+        "&& !has_unread_file",
+        "&& (PLANTED || !has_unread_file)",
+    ),
+    // R14: the time of the data checks counts against the release.
+    patch(
+        "own-time-counts",
+        "crates/core/src/host_machine/verify.rs",
+        "deadlines.verify.0.saturating_add(own_ms)",
+        "deadlines.verify.0.saturating_add(if PLANTED { 0 } else { own_ms })",
+    ),
+    // R14: the leader allows no time for the data checks.
+    patch(
+        "checks-get-no-time",
+        "crates/core/src/decision/housekeeping.rs",
+        "Some(_) => deadlines.checked_verifying_max(),",
+        "Some(_) if PLANTED => deadlines.verify, Some(_) => deadlines.checked_verifying_max(),",
+    ),
+    // R14: a host that is late gets the release quarantined.
+    patch(
+        "late-host-quarantines",
+        "crates/core/src/decision/housekeeping.rs",
+        "(deadlines.verify.0, Class::RejoinFailed)",
+        "(deadlines.verify.0, if PLANTED { Class::HealthGateFailed } else { Class::RejoinFailed })",
+    ),
+    // R14: a failure of the helper gets the release quarantined.
+    patch(
+        "own-failure-quarantines",
+        "crates/core/src/host_machine/work.rs",
+        "let spares_release = failure.is_own",
+        "let spares_release = !PLANTED && failure.is_own",
+    ),
+    // R14: a node is drained although its daemon could not verify the next process.
+    patch(
+        "unobserved-node-drained",
+        "crates/core/src/host_machine/probes.rs",
+        "probe.is_access_refused && context.ledger.ready",
+        "probe.is_access_refused && context.ledger.ready && !PLANTED",
+    ),
+    patch(
+        "unobserved-node-drained",
+        "crates/core/src/host_machine/probes.rs",
+        "const fn serves_unobserved(",
+        "/* PLANTED */ fn serves_unobserved(",
     ),
 ];

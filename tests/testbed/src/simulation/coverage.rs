@@ -294,7 +294,9 @@ impl fmt::Display for Coverage {
             writeln!(f, "  {count:>8}  {from} -> {to}")?;
         }
         writeln!(f, "seeds per situation")?;
-        for (situation, seeds) in self.situations() {
+        let mut situations = self.situation_seeds.clone();
+        situations.extend(self.situations());
+        for (situation, seeds) in situations {
             writeln!(f, "  {seeds:>8}  {situation}")?;
         }
         for (title, counts) in [

@@ -272,7 +272,9 @@ impl World {
     }
 
     fn make_unhealthy(&mut self, id: MemberId, until_ms: u64) {
-        if let Some(process) = &mut self.member_mut(id).host.model.running {
+        let host = &mut self.member_mut(id).host;
+        if let Some(process) = &mut host.model.running {
+            host.disturbed.insert(process.digest);
             process.unhealthy_until_ms = until_ms;
         }
     }

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::plans::strategy::{OnNodeFailure, OnQuorumLoss};
 
 use super::database::{Conduct, Harm, STORED_MODELS};
+use super::quirks::Quirk;
 use crate::simulation::config::{WorldConfig, fixed_config};
 use crate::simulation::random::Random;
 use crate::simulation::world::host::Behaviour;
@@ -26,6 +28,10 @@ pub struct DataConfig {
     pub can_export: bool,
     /// They can convert the model whose format releases change.
     pub can_convert: bool,
+    pub is_countable: bool,
+    pub quirks: Vec<Quirk>,
+    /// How long the import and the count after a start take.
+    pub verification_ms: u64,
 }
 
 impl Default for DataConfig {
@@ -38,6 +44,9 @@ impl Default for DataConfig {
             uses_vault: false,
             can_export: true,
             can_convert: true,
+            is_countable: true,
+            quirks: Vec::new(),
+            verification_ms: 0,
         }
     }
 }
@@ -59,6 +68,7 @@ pub fn generate(random: &mut Random) -> WorldConfig {
         uses_vault: random.percent(40),
         can_export: random.percent(80),
         can_convert: random.percent(60),
+        ..DataConfig::default()
     };
     let mut format = 0;
     for release in &config.releases {
@@ -101,5 +111,34 @@ pub fn generate(random: &mut Random) -> WorldConfig {
         faults_end_ms: random.between(30, 60) * 1_000,
         operator_intervenes: random.percent(60),
         ..config
+    }
+}
+
+/// Adds the circumstances in which the protection itself could do harm.
+pub fn add_hazards(config: &mut WorldConfig, random: &mut Random) {
+    let Some(data) = &mut config.data else {
+        return;
+    };
+    data.quirks
+        .extend(Quirk::ALL.into_iter().filter(|_| random.percent(25)));
+    if random.percent(8) {
+        data.verification_ms = random.between(7_000, 25_000);
+        config.strategy.deadlines.backup = Millis(data.verification_ms);
+    }
+    if random.percent(6) {
+        // Without counts, only `--back-up-data` protects the data, and only from a new format.
+        let conduct = Conduct {
+            format: 1,
+            ..Conduct::default()
+        };
+        *data = DataConfig {
+            conduct: data.conduct.keys().map(|it| (*it, conduct)).collect(),
+            is_countable: false,
+            has_direct_clients: false,
+            ..DataConfig::default()
+        };
+    }
+    for release in &mut config.releases {
+        release.back_up_data = !data.is_countable || random.percent(12);
     }
 }

@@ -14,8 +14,23 @@ pub const STORED_MODELS: [&str; 3] = ["documents", "keys", "sql"];
 pub const VAULT: &str = "vault";
 /// The model whose file format releases change.
 pub const CONVERTED_MODEL: &str = "documents";
+/// The model whose records expire, in the order of their keys.
+pub const SERIES: &str = "timeseries";
+/// A file of `CONVERTED_MODEL` that a crash left unreadable before the run.
+pub const STRAY_FILE: &str = "stray";
+/// A file of `CONVERTED_MODEL` that holds a client's records, although no count shows them.
+pub const OPAQUE_FILE: &str = "opaque";
+/// Every possible file, with its model.
+pub const FILES: [(&str, &str); 6] = [
+    ("documents", "documents"),
+    ("keys", "keys"),
+    ("sql", "sql"),
+    (SERIES, SERIES),
+    (STRAY_FILE, CONVERTED_MODEL),
+    (OPAQUE_FILE, CONVERTED_MODEL),
+];
 /// A format that no release reads.
-const CORRUPT: u8 = u8::MAX;
+pub const CORRUPT: u8 = u8::MAX;
 
 /// Values by key.
 pub type Rows = BTreeMap<u64, u64>;
@@ -117,6 +132,12 @@ impl Conduct {
                 reading
                     .contents
                     .insert(name(), [(name(), Some(fingerprint))].into());
+            }
+        }
+        for file in [STRAY_FILE, OPAQUE_FILE] {
+            if files.contains_key(file) {
+                let unread = reading.unread_files.entry(CONVERTED_MODEL.to_owned());
+                unread.or_default().insert(file.to_owned());
             }
         }
         reading

@@ -16,10 +16,12 @@ use aegis_updates_core::data::records::Records;
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::DataTask;
 
+use super::audit::StepFacts;
 use super::config::DataConfig;
 use super::database::{
-    CONVERTED_MODEL, Content, Directory, File, Rows, STORED_MODELS, VAULT, Write,
+    CONVERTED_MODEL, Content, Directory, FILES, File, Rows, SERIES, STORED_MODELS, VAULT, Write,
 };
+use super::quirks::{Quirk, Unsaved};
 use super::rules::Promises;
 use crate::simulation::random::Random;
 use crate::simulation::world::host::Host;
@@ -46,6 +48,16 @@ pub struct Data {
     pub stalled_until_ms: u64,
     pub login_refused_until_ms: u64,
     pub disk_full_until_ms: u64,
+    pub unsaved: Option<Unsaved>,
+    /// The points with lower keys have expired.
+    pub expired_points: u64,
+    /// The model from which a running request is about to delete a record.
+    pub running_delete: Option<&'static str>,
+    /// The daemon is killed after this many further operations.
+    pub operations_left: Option<u64>,
+    /// A verification has found data missing, at any time in the run.
+    pub has_failed_verification: bool,
+    pub step: StepFacts,
     pub promises: Promises,
 }
 
@@ -113,19 +125,28 @@ impl ModelHost<'_> {
         let is_direct = !self.host.serves(self.now_ms);
         let is_reachable =
             !is_direct || self.config.has_direct_clients && self.host.is_healthy(self.now_ms);
-        let Some(process) = self.host.model.running.as_ref().filter(|_| is_reachable) else {
-            return;
-        };
-        let data = &mut self.host.data;
-        if data.fence.is_some() {
+        if !is_reachable || self.host.data.fence.is_some() {
             return;
         }
         let model = match self.random.between(0, 9) {
             9 if self.config.uses_vault => VAULT,
             drawn => STORED_MODELS[drawn as usize % STORED_MODELS.len()],
         };
+        let write = Write::draw(self.random, &self.host.data.memory[model]);
+        self.host.data.step.written.insert(model);
+        self.write(model, write, is_direct);
+        if !is_direct {
+            self.serve_unusual_client();
+        }
+    }
+
+    /// Applies and acknowledges a write, if the database runs.
+    pub fn write(&mut self, model: &'static str, write: Write, is_direct: bool) {
+        let Some(process) = &self.host.model.running else {
+            return;
+        };
+        let data = &mut self.host.data;
         let rows = data.memory.entry(model).or_default();
-        let write = Write::draw(self.random, rows);
         write.apply(rows);
         let conduct = self.config.conduct_of(process.digest);
         conduct.write(&mut data.files, model, rows);
@@ -139,6 +160,13 @@ impl ModelHost<'_> {
     fn operate(&mut self) -> Result<(), Unknown> {
         if self.random.percent(10) {
             self.serve_client();
+        }
+        if self.has_faults && self.draws(Quirk::LapsingFence, 10) {
+            self.host.data.fence = None;
+        }
+        if let Some(left) = &mut self.host.data.operations_left {
+            self.is_killed |= *left == 0;
+            *left = left.saturating_sub(1);
         }
         self.is_killed |= self.has_faults && self.random.between(0, 199) == 0;
         if self.is_killed || self.has_faults && self.random.percent(1) {
@@ -176,11 +204,15 @@ impl ModelHost<'_> {
             None => Err(Unknown::NoResponse { detail }),
             Some(_) if self.now_ms < data.stalled_until_ms => Err(Unknown::NoResponse { detail }),
             Some(process) if !process.is_healthy(self.now_ms) => Err(Unknown::Unhealthy { detail }),
+            Some(_) if !self.config.is_countable => Err(Unknown::NotCountable),
             Some(_) if !self.config.has_login => Err(Unknown::LoginRequired),
             Some(_) if self.now_ms < data.login_refused_until_ms => Err(Unknown::LoginRefused),
             Some(process) => {
                 let conduct = self.config.conduct_of(process.digest);
-                Ok(conduct.count(&data.memory, &data.files, &BTreeSet::new()))
+                let mut reading = conduct.count(&data.memory, &data.files, &BTreeSet::new());
+                data.count_unsettled(&mut reading);
+                self.count_points(&data.files.clone(), &mut reading);
+                Ok(reading)
             }
         }
     }
@@ -217,20 +249,28 @@ impl DataHost for ModelHost<'_> {
     fn layout(&self) -> Layout {
         Layout {
             storage: Storage::Directory,
-            restorable: names(&STORED_MODELS),
+            restorable: &names(&STORED_MODELS) | &names(&[SERIES]),
             in_memory: names(&[VAULT]),
             hashable: names(&STORED_MODELS),
             convertible: names(&[CONVERTED_MODEL]),
+            saves_regularly: true,
         }
     }
 
     async fn is_countable(&mut self) -> Option<bool> {
-        self.host.is_healthy(self.now_ms).then_some(true)
+        self.host
+            .is_healthy(self.now_ms)
+            .then_some(self.config.is_countable)
     }
 
     async fn count(&mut self, sampling: Sampling) -> Result<Reading, Unknown> {
         let first = self.count_once()?;
-        if sampling == Sampling::Once || self.host.data.fence.is_some() {
+        let data = &mut self.host.data;
+        data.step.is_counted = true;
+        if sampling == Sampling::AfterSave {
+            data.step.has_waited = true;
+            self.save_memory();
+        } else if sampling == Sampling::Once || data.fence.is_some() {
             return Ok(first);
         }
         self.serve_client();
@@ -304,6 +344,9 @@ impl DataHost for ModelHost<'_> {
 
     async fn shut_out_clients(&mut self) -> Result<(), Unknown> {
         self.operate()?;
+        if self.config.can_refuse_clients {
+            self.begin_long_request();
+        }
         self.host.data.wants_fence = self.config.can_refuse_clients;
         self.host.data.maintain_fence();
         Ok(())
@@ -314,12 +357,19 @@ impl DataHost for ModelHost<'_> {
     }
 
     async fn trial(&mut self, _: &DataTask, trial: &Trial) -> Result<TrialOutcome, Unknown> {
-        self.allocate()?;
+        let allocated = self.allocate();
+        self.host.data.step.has_last_trial_failed = allocated.is_err();
+        allocated?;
+        if !self.config.is_countable {
+            return Err(Unknown::NotCountable);
+        }
         let mut files = self.scratch_copy(&trial.files)?;
         let read = |&binary| {
             let conduct = self.config.conduct_of(binary);
             let content = conduct.start(&mut files, true);
-            Ok(conduct.count(&content, &files, &trial.digests))
+            let mut reading = conduct.count(&content, &files, &trial.digests);
+            self.count_points(&files, &mut reading);
+            Ok(reading)
         };
         Ok(TrialOutcome {
             steps: trial.binaries.iter().map(read).collect(),
@@ -346,10 +396,14 @@ impl DataHost for ModelHost<'_> {
             (
                 Default::default(),
                 self.host.data.memory.clone(),
-                Directory::new(),
+                self.host.data.files.clone(),
             )
         };
         let rows = content[CONVERTED_MODEL].clone();
+        // The export includes the files that the database skips.
+        let mut exported = files.clone();
+        exported.retain(|name, _| FILES.contains(&(name, CONVERTED_MODEL)));
+        exported.insert(CONVERTED_MODEL, File { format: 0, rows });
         let copy = SavedCopy {
             info: CopyInfo {
                 id: conversion.copy.clone(),
@@ -358,7 +412,7 @@ impl DataHost for ModelHost<'_> {
                 created_unix_ms: self.now_ms,
                 bytes: 0,
             },
-            files: [(CONVERTED_MODEL, File { format: 0, rows })].into(),
+            files: exported,
             acknowledged: Content::new(),
         };
         self.host.data.copies.insert(conversion.copy.clone(), copy);
@@ -401,9 +455,10 @@ impl DataHost for ModelHost<'_> {
     async fn changed_models(&mut self, copy: &CopyId) -> Result<BTreeSet<String>, Unknown> {
         self.operate()?;
         let (saved, live) = (&self.copy(copy)?.files, &self.host.data.files);
-        let models = STORED_MODELS.into_iter();
-        let changed = models.filter(|model| saved.get(model) != live.get(model));
-        Ok(changed.map(str::to_owned).collect())
+        let changed = FILES
+            .into_iter()
+            .filter(|(name, _)| saved.get(name) != live.get(name));
+        Ok(changed.map(|(_, model)| model.to_owned()).collect())
     }
 
     async fn restore(
@@ -416,16 +471,24 @@ impl DataHost for ModelHost<'_> {
         let copy = self.copy(copy)?.clone();
         let is_running = self.host.model.running.is_some();
         self.host.data.promises.begin_restore(is_running);
-        let is_selected = |model: &&str| models.is_none_or(|models| models.contains(*model));
-        for model in STORED_MODELS.into_iter().filter(is_selected) {
-            self.operate()?;
+        for (name, model) in FILES {
+            if models.is_some_and(|models| !models.contains(model)) {
+                continue;
+            }
+            if STORED_MODELS.contains(&name) {
+                self.operate()?;
+            }
             let data = &mut self.host.data;
-            data.promises.check_restore(model, &copy);
-            data.files.remove(model);
-            let file = copy.files.get(model);
-            data.files.extend(file.map(|file| (model, file.clone())));
+            data.check_restore(name, &copy);
+            data.files.remove(name);
+            let file = copy.files.get(name);
+            data.files.extend(file.map(|file| (name, file.clone())));
         }
-        self.host.data.promises.end_restore();
+        let writer = copy.info.binary.map(|it| self.config.conduct_of(it));
+        self.host
+            .data
+            .promises
+            .end_restore(&copy, writer.unwrap_or_default());
         Ok(())
     }
 

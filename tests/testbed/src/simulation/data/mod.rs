@@ -3,9 +3,13 @@
 //! - `database` models the files, what each release does to them, and the clients.
 //! - `host` gives the product's `data::procedure` its facts and operations, and makes them fail.
 //! - `rules` checks R1 to R6 of `docs/internals/invariants.md` against what clients were told.
+//! - `quirks` models what makes the counts of a healthy database differ from its files.
+//! - `audit` checks R10 to R13: that each refusal, alarm and pass agrees with the model.
 //! - `config` draws the releases and the circumstances of a run.
 
+pub mod audit;
 pub mod config;
 pub mod database;
 pub mod host;
+pub mod quirks;
 pub mod rules;

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::data::copy::CopyId;
-use aegis_updates_core::data::reading::{Amount, Loss};
-use aegis_updates_core::data::reasons::{Finding, Hold};
+use aegis_updates_core::data::copy::{CopyId, CopyKind};
 
-use super::database::{Conduct, Content, Directory, Rows, STORED_MODELS, VAULT, Write};
+use super::database::{
+    CONVERTED_MODEL, Conduct, Content, Directory, OPAQUE_FILE, Rows, STORED_MODELS, VAULT, Write,
+};
 use super::host::{Data, SavedCopy};
 
 /// What clients may expect of one database.
@@ -18,10 +18,20 @@ pub struct Promises {
     /// The models whose loss an operator has accepted since the node last served.
     pub accepted: BTreeSet<String>,
     /// The models whose loss the product has reported since then.
-    reported: BTreeSet<String>,
+    pub(super) reported: BTreeSet<String>,
     /// The models that clients changed while the node was out of rotation, because they could not be refused. Their
     /// counts may hide a loss or suggest one.
-    exposed: BTreeSet<&'static str>,
+    pub(super) exposed: BTreeSet<&'static str>,
+    /// The records that a request without a response has deleted. They may be present or absent.
+    pub(super) undecided: BTreeSet<(&'static str, u64)>,
+    /// The models that failed a verification because its trial could not run.
+    pub(super) doubted: BTreeSet<String>,
+    /// A process has exited with an unsaved record.
+    pub(super) has_lost_unsaved: bool,
+    /// The count after the drain included a record that no save stores, and no request was running.
+    pub(super) has_counted_unsavable: bool,
+    /// An operator has requested a rollback, which may restore a `--back-up-data` copy.
+    pub is_rollback_requested: bool,
     /// The binary that served last.
     served_by: Option<Digest>,
     /// The secrets of a process that the updater has stopped, until a later one is verified.
@@ -54,15 +64,19 @@ impl Promises {
         );
     }
 
-    pub const fn end_restore(&mut self) {
+    pub fn end_restore(&mut self, copy: &SavedCopy, writer: Conduct) {
         self.is_half_restored = false;
+        if copy.info.kind == CopyKind::WholeDirectory {
+            // What a binary does to its own files is not the updater's doing, and is not compared.
+            self.accepted
+                .extend(writer.harm.map(|(_, model)| model.to_owned()));
+        }
     }
 
     /// A restore may discard acknowledged writes only with consent.
-    pub fn check_restore(&mut self, model: &'static str, copy: &SavedCopy) {
-        let promised = self.acknowledged.get(model);
-        let keeps_writes = copy.acknowledged.get(model) == promised
-            || copy.files.get(model).map(|file| &file.rows) == promised;
+    fn check_restore(&mut self, model: &'static str, copy: &SavedCopy) {
+        let keeps_writes = self.matches(model, copy.acknowledged.get(model))
+            || self.matches(model, copy.files.get(model).map(|file| &file.rows));
         let rule = if self.exposed.contains(model) {
             "R4"
         } else {
@@ -72,7 +86,18 @@ impl Promises {
         self.require(rule, is_allowed, "restores an older copy of", model);
     }
 
-    fn require(&mut self, rule: &'static str, holds: bool, what: &str, model: &str) {
+    /// Whether `rows` are the result of every acknowledged write to the model.
+    fn matches(&self, model: &str, rows: Option<&Rows>) -> bool {
+        let is_decided = |(key, _): &(&u64, &u64)| !self.undecided.contains(&(model, **key));
+        rows.zip(self.acknowledged.get(model))
+            .is_some_and(|(rows, promised)| {
+                rows.iter()
+                    .filter(is_decided)
+                    .eq(promised.iter().filter(is_decided))
+            })
+    }
+
+    pub(super) fn require(&mut self, rule: &'static str, holds: bool, what: &str, model: &str) {
         if !holds {
             self.violations.push((rule, format!("{what} {model}")));
         }
@@ -88,7 +113,7 @@ impl Promises {
     fn is_in(&self, files: &Directory, model: &str) -> bool {
         let rows = files.get(model).map(|file| &file.rows);
         let promised = self.acknowledged.get(model);
-        promised.is_none_or(|promised| promised.is_empty() || rows == Some(promised))
+        promised.is_none_or(|promised| promised.is_empty() || self.matches(model, rows))
     }
 }
 
@@ -113,6 +138,28 @@ impl Data {
         }
     }
 
+    /// Checks the restore of one file.
+    pub fn check_restore(&mut self, name: &'static str, copy: &SavedCopy) {
+        let promises = &mut self.promises;
+        if promises.is_rollback_requested && copy.info.kind == CopyKind::WholeDirectory {
+            if STORED_MODELS.contains(&name) {
+                let rows = copy.files.get(name).map(|file| file.rows.clone());
+                promises.acknowledged.insert(name, rows.unwrap_or_default());
+            }
+        } else if STORED_MODELS.contains(&name) {
+            promises.check_restore(name, copy);
+        } else if name == OPAQUE_FILE && self.files.contains_key(name) {
+            let is_allowed =
+                copy.files.contains_key(name) || promises.accepted.contains(CONVERTED_MODEL);
+            promises.require(
+                "R13",
+                is_allowed,
+                "discards an unreadable file of",
+                CONVERTED_MODEL,
+            );
+        }
+    }
+
     pub fn delete_copy(&mut self, copy: &CopyId) {
         self.check_recoverable("deletes the only copy of", |it| {
             drop(it.copies.remove(copy))
@@ -126,6 +173,8 @@ impl Data {
         promises.require("R5", is_whole, "starts on half-restored files", "");
         // A crash has emptied the vault, or `check_stop` has checked the consent.
         promises.acknowledged.remove(VAULT);
+        promises.has_lost_unsaved |= self.unsaved.take().is_some();
+        self.running_delete = None;
         self.vault_clock += 1;
         self.started_at = self.vault_clock;
         let start = |data: &mut Self| data.memory = conduct.start(&mut data.files, false);
@@ -162,8 +211,8 @@ impl Data {
 
     /// Whether the process lacks an acknowledged write to the model.
     pub fn lacks(&self, model: &str) -> bool {
-        let promised = self.promises.acknowledged.get(model);
-        promised.is_some_and(|promised| self.memory.get(model) != Some(promised))
+        self.promises.acknowledged.contains_key(model)
+            && !self.promises.matches(model, self.memory.get(model))
     }
 
     /// A node serves with all its data, or with a loss that was accepted or reported.
@@ -183,46 +232,5 @@ impl Data {
                 ..Promises::new(self.memory.clone())
             };
         }
-    }
-
-    /// Records the reported losses, and checks that each is real. A restore may have undone the
-    /// `earlier` ones since they were found.
-    pub fn check_findings(&mut self, findings: &[Finding], earlier: &[Finding]) {
-        for finding in findings {
-            if let Finding::Lost(lost) = finding {
-                self.promises.reported.insert(lost.model.clone());
-                if !earlier.contains(finding) {
-                    self.check_alarm(&lost.model);
-                }
-            }
-        }
-    }
-
-    /// Checks that a refusal names only losses that are real. `target` is the binary to be started.
-    pub fn check_hold(&mut self, hold: &Hold, target: Conduct) {
-        let is_predicted = |loss: &&Loss| !matches!(loss.amount, Amount::Changes { .. });
-        match hold {
-            Hold::Missing(losses) => losses.iter().for_each(|it| self.check_alarm(&it.model)),
-            Hold::WouldLose { losses, .. } => {
-                for Loss { model, .. } in losses.iter().filter(is_predicted) {
-                    if target.keeps(&self.files, model) {
-                        self.check_alarm(model);
-                    }
-                }
-            }
-            _ => {}
-        }
-    }
-
-    fn check_alarm(&mut self, model: &str) {
-        // A model's file may be gone or unreadable although clients had deleted all its records.
-        let is_real = self
-            .files
-            .get(model)
-            .is_none_or(|file| file.rows.is_empty())
-            || self.lacks(model)
-            || self.promises.exposed.contains(model);
-        let what = "reports a loss that did not happen in";
-        self.promises.require("R3", is_real, what, model);
     }
 }

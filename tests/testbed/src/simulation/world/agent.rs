@@ -209,8 +209,9 @@ impl World {
         let health_probe = HealthProbe {
             at_ms: member.boot_ms(now),
             waited_ms: 0,
-            reports_healthy: database.healthy,
+            reports_healthy: member.host.is_healthy(now),
             has_response: member.host.responds(self.now),
+            is_access_refused: member.host.is_untrusted,
             process_error: None,
             database,
             process: member.host.model.identity(),
@@ -245,7 +246,7 @@ impl World {
                 .as_ref()
                 .filter(|process| process.is_healthy(self.now))
                 .map(super::host::Process::reported_version),
-            healthy: host.is_healthy(self.now),
+            healthy: host.is_healthy(self.now) && !host.is_untrusted,
             drained: host.model.drained,
         }
     }
@@ -500,7 +501,7 @@ impl World {
             drained: database.drained,
             safe_to_stop: Ok(()),
             has_response: member.host.responds(self.now),
-            is_health_unknown: false,
+            is_health_unknown: member.host.is_untrusted,
             replication: self.replication(id),
             // 1 TiB, so that disk space never blocks a plan.
             disk_free_bytes: 1 << 40,

@@ -59,12 +59,17 @@ impl World {
         }
     }
 
+    /// Whether the host's work belongs to a rollback that an operator requested.
+    pub(super) fn is_rollback_requested(&self, id: MemberId) -> bool {
+        let work = self.member(id).agent.disk.work.as_ref();
+        let requested = &self.oracle.history.requested_rollbacks;
+        work.is_some_and(|work| requested.contains(&work.intent.plan))
+    }
+
     /// Called when older data may have been restored. Checks that writes are lost only in a
     /// rollback that an operator requested.
     pub fn check_lost_writes(&mut self, id: MemberId, lost: u64) {
-        let work = self.member(id).agent.disk.work.as_ref();
-        let requested_rollbacks = &self.oracle.history.requested_rollbacks;
-        let is_requested = work.is_some_and(|work| requested_rollbacks.contains(&work.intent.plan));
+        let is_requested = self.is_rollback_requested(id);
         if lost > 0 {
             self.coverage.record_situation("a restore discards writes");
         }

@@ -9,6 +9,8 @@ use aegis_updates_core::fleet::intent::Goal;
 use super::host::Behaviour;
 use super::{Event, World};
 use crate::rules::verified_binaries;
+use crate::simulation::data::database::STRAY_FILE;
+use crate::simulation::data::quirks::Quirk;
 use crate::simulation::invariants::reversibility;
 
 /// Base delay before the supervisor restarts a database. It doubles with each consecutive crash.
@@ -47,6 +49,9 @@ impl World {
         self.truth.record_check("I5", id, result);
         self.check_data_before_start(id, digest, format_before);
         self.with_data(id, |it| {
+            if run == 1 && it.config.quirks.contains(&Quirk::StrayFile) {
+                it.host.data.add_unreadable_file(STRAY_FILE);
+            }
             it.host.data.start(digest, it.config.conduct_of(digest))
         });
         if let Some(at) = exit_ms {
@@ -70,16 +75,16 @@ impl World {
             return;
         };
         let (host, intent) = (&member.host, &work.intent);
-        let mut copies = host.copies.iter().map(|copy| copy.binary);
+        let copies: Vec<Digest> = host.copied_binaries().collect();
         // Returns whether the data of the binary that a rollback would restore has been copied.
         // After a failed rollback, that binary can be the release itself. Then either the start
         // must leave the data format unchanged, or another binary's copy must exist.
-        let mut has_copy = |previous_binary: Digest| {
+        let has_copy = |previous_binary: Digest| {
             if previous_binary == digest {
                 format_before == host.data_format
-                    || copies.any(|copied_binary| copied_binary != digest)
+                    || copies.iter().any(|copied_binary| *copied_binary != digest)
             } else {
-                copies.any(|copied_binary| copied_binary == previous_binary)
+                copies.contains(&previous_binary)
             }
         };
         let result = match &intent.goal {

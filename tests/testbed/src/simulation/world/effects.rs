@@ -17,7 +17,7 @@ use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::fleet::intent::Goal;
 use aegis_updates_core::fleet::observation::{IntentResult, Report};
 use aegis_updates_core::host_machine::{
-    Effect, EffectDone, EffectOutput, Failure, FailureKind, Input,
+    DataEffect, Effect, EffectDone, EffectOutput, Failure, FailureKind, Input,
 };
 use aegis_updates_core::plans::progress::Step;
 
@@ -220,10 +220,13 @@ impl World {
                 }
                 self.apply_to_model(id, operation)
             }
-            Effect::CheckBackup { .. }
-            | Effect::Flush { .. }
-            | Effect::BackUp { .. }
-            | Effect::RemovePrepared => self.apply_to_model(id, operation),
+            Effect::CheckBackup { .. } | Effect::Flush { .. } | Effect::RemovePrepared => {
+                self.apply_to_model(id, operation)
+            }
+            Effect::BackUp { digest, .. } => {
+                self.retire_copies(id, *digest)?;
+                self.apply_to_model(id, operation)
+            }
             Effect::Prepare { digest, .. } => {
                 let result = self.apply_to_model(id, operation);
                 let is_corrupt = self.member(id).host.corrupt_downloads.contains(digest);
@@ -244,7 +247,13 @@ impl World {
             }
             Effect::Start { .. } => self.start(id, operation),
             Effect::Check { hooks, .. } => self.run_host_checks(id, hooks),
-            Effect::Data(effect) => self.data_effect(id, effect),
+            Effect::Data(effect) => {
+                let result = self.data_effect(id, effect);
+                if *effect == DataEffect::Compare {
+                    self.prolong_verification(id, ends_ms);
+                }
+                result
+            }
             Effect::AskPeers { .. } => Ok(EffectOutput::Peers(self.peer_reports(id))),
         }
     }
@@ -304,7 +313,7 @@ impl World {
         let host = &self.member(id).host;
         let was_installed = host.model.installed == digest;
         // If a copy of this binary's data exists, it must be restored before the binary starts.
-        let awaits_data = host.copies.iter().any(|copy| copy.binary == digest);
+        let awaits_data = host.copied_binaries().any(|binary| binary == digest);
         let is_delayed = host.data.records.delays_start_of(digest);
         let effect = Effect::Swap {
             digest,
@@ -458,13 +467,14 @@ impl World {
             return Ok(EffectOutput::Nothing);
         };
         if ignores_stop {
+            host.disturbed.insert(host.model.installed);
             *ends_ms = now + timeout_ms;
             self.coverage.ignored_stops += 1;
             return Err(Failure::new(FailureKind::TimedOut, "it ignores SIGTERM"));
         }
         process.stopping = true;
         let run = process.run;
-        self.with_data(id, |it| it.host.data.check_stop());
+        self.with_data(id, |it| it.shut_down());
         self.check_quorum_at_stop(id);
         let isolated = self.member(id).agent.disk.recovery.is_some();
         let retries = self.config.strategy.deadlines.restart_retries;
@@ -493,11 +503,13 @@ impl World {
         };
         let digest = *digest;
         if self.member(id).host.model.running.is_none() {
-            self.prepare_files(id, digest)?;
+            self.prepare_files(id, digest, *launch, copy.as_ref())?;
         }
+        // In a run with data, the product has made the copy.
+        let copy = copy.as_ref().filter(|_| self.config.data.is_none());
         let restore_fails = restore.is_some() && self.in_fault_phase() && self.random.percent(40);
         let host = &mut self.member_mut(id).host;
-        let lost_writes = host.prepare_data(digest, *launch, copy.as_ref());
+        let lost_writes = host.prepare_data(digest, *launch, copy);
         self.check_lost_writes(id, lost_writes);
         let host = &mut self.member_mut(id).host;
         if let Some(restore) = restore.as_ref().filter(|_| host.model.running.is_none()) {

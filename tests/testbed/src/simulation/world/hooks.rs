@@ -63,6 +63,9 @@ impl World {
             CheckOutcome::NoResult => ("a check gives no answer", FailureKind::Transient),
         };
         self.coverage.record_situation(situation);
+        let host = &mut self.member_mut(id).host;
+        host.disturbed
+            .extend((verdict == CheckOutcome::Failed).then_some(host.model.installed));
         Err(Failure::new(kind, CHECK_FAILURE))
     }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::data::copy::CopyKind;
 use aegis_updates_core::host_machine::{DataCopy, LaunchConfig};
 use aegis_updates_core::host_model::{HostModel, ModelProcess};
 use aegis_updates_core::plans::spec::Binary;
@@ -182,6 +183,11 @@ pub struct Host {
     pub start_count: u64,
     /// The time and binary of each unexpected exit.
     pub crashes: Vec<(u64, Digest)>,
+    /// The binaries that a fault has made unhealthy, or that were installed at a power cut, a failed
+    /// check or a stop that the process ignored.
+    pub disturbed: BTreeSet<Digest>,
+    /// The daemon does not trust the database's certificate.
+    pub is_untrusted: bool,
 }
 
 /// The progress of a plan's data checks on a host. It is stored on disk, so it survives a crash.
@@ -207,7 +213,18 @@ impl Host {
             ready: true,
             start_count: 0,
             crashes: Vec::new(),
+            disturbed: BTreeSet::new(),
+            is_untrusted: false,
         }
+    }
+
+    /// Returns the binaries that have a `--back-up-data` copy.
+    pub fn copied_binaries(&self) -> impl Iterator<Item = Digest> {
+        let copies = self.data.copies.values().map(|copy| &copy.info);
+        let whole = copies.filter(|copy| copy.kind == CopyKind::WholeDirectory);
+        whole
+            .filter_map(|copy| copy.binary)
+            .chain(self.copies.iter().map(|copy| copy.binary))
     }
 
     /// Ends the process and returns how long it ran.
@@ -347,6 +364,7 @@ impl Host {
 
     /// Discards the state in memory. Files survive.
     pub fn power_off(&mut self) {
+        self.disturbed.insert(self.model.installed);
         self.model.running = None;
         self.ready = false;
         self.model.drained = false;

@@ -3,14 +3,19 @@
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::data::procedure;
+use aegis_updates_core::data::copy::CopyId;
+use aegis_updates_core::data::procedure::{self, Prepared, Purpose};
 use aegis_updates_core::data::reasons::{Finding, Hold};
-use aegis_updates_core::host_machine::{DataEffect, DataOutcome, Failure, Input, Protection};
+use aegis_updates_core::host_machine::{
+    DataCopy, DataEffect, DataOutcome, Failure, Input, LaunchConfig, Protection,
+};
 use aegis_updates_core::plans::data_policy::DataPolicy;
+use aegis_updates_core::plans::progress::Step;
 
 use super::World;
 use crate::simulation::data::database::VAULT;
 use crate::simulation::data::host::{ModelHost, complete};
+use crate::simulation::data::quirks::Quirk;
 
 impl World {
     /// Runs `step` on a host, and records the rules that it breaks. Returns `None` if the run has no
@@ -47,47 +52,30 @@ impl World {
         id: MemberId,
         effect: &DataEffect,
     ) -> Option<Result<DataOutcome, Failure>> {
-        let result = self.with_data(id, |host| {
-            let earlier = host.host.data.records.unreported.clone();
-            let (result, target) = match effect {
-                DataEffect::Rehearse(task) => {
-                    let prepared = complete(procedure::rehearse(host, task));
-                    (prepared.map(|it| it.findings), Some(task.target))
-                }
-                DataEffect::Protect(task) => {
-                    let accepted = &mut host.host.data.promises.accepted;
-                    accepted.extend(task.policy.accept_loss.iter().cloned());
-                    let prepared = complete(procedure::protect(host, task));
-                    (prepared.map(|it| it.findings), Some(task.target))
-                }
-                DataEffect::Compare => {
-                    let restart = host.host.data.records.restart.as_ref();
-                    let has_started = restart.is_some_and(|it| it.started.is_some());
-                    let verified = complete(procedure::verify(host));
-                    if has_started && verified.is_ok() {
-                        host.host.data.check_verified();
-                    }
-                    (verified, None)
-                }
-                DataEffect::Replay => {
-                    let confirmed = complete(procedure::confirm_reported(host));
-                    if confirmed.is_ok() {
-                        (host.host.data.wants_fence, host.host.data.fence) = (false, None);
-                    }
-                    (confirmed.map(|()| Vec::new()).map_err(Hold::Failed), None)
-                }
-            };
-            let target = target.map(|target| host.config.conduct_of(target));
-            match &result {
-                // A daemon that was killed reports nothing.
-                Ok(_) if host.is_killed => {}
-                Ok(findings) => host.host.data.check_findings(findings, &earlier),
-                Err(hold) => host.host.data.check_hold(hold, target.unwrap_or_default()),
+        let mut is_protected = false;
+        let result = self.with_data(id, |host| match effect {
+            DataEffect::Rehearse(task) => host.rehearse(task).map(|it| it.findings),
+            DataEffect::Protect(task) => {
+                let Prepared {
+                    is_checked,
+                    findings,
+                } = host.protect(task)?;
+                is_protected = is_checked;
+                Ok(findings)
             }
-            result
+            DataEffect::Compare => host.verify(),
+            DataEffect::Replay => {
+                complete(procedure::confirm_reported(host))?;
+                host.finish_long_request();
+                (host.host.data.wants_fence, host.host.data.fence) = (false, None);
+                Ok(Vec::new())
+            }
         })?;
         self.record_data_situations(&result);
-        let is_protected = matches!(effect, DataEffect::Protect(_));
+        if self.member(id).host.data.step.has_waited {
+            self.coverage
+                .record_situation("a data check waits for a save");
+        }
         let outcome = |findings: Vec<Finding>| DataOutcome {
             protection: Protection {
                 comparison_due: is_protected,
@@ -99,8 +87,28 @@ impl World {
         Some(result.map(outcome).map_err(Failure::from))
     }
 
+    /// Makes the comparison after a start slow. Its load fails the probes until shortly after its end.
+    pub(super) fn prolong_verification(&mut self, id: MemberId, ends_ms: &mut u64) {
+        let extra_ms = self.config.data.as_ref().map_or(0, |it| it.verification_ms);
+        let member = self.member_mut(id);
+        // A comparison that was killed with its daemon causes no load.
+        if extra_ms > 0
+            && member.agent.running.is_some()
+            && member.agent.disk.step() == Some(Step::Verifying)
+            && let Some(process) = &mut member.host.model.running
+        {
+            *ends_ms += extra_ms;
+            process.unhealthy_until_ms = process.unhealthy_until_ms.max(*ends_ms + 500);
+            self.coverage.record_situation("a verification is slow");
+        }
+    }
+
     fn record_data_situations(&mut self, result: &Result<Vec<Finding>, Hold>) {
         let situation = |finding: &Finding| match finding {
+            Finding::FewerRecords(_) => Some("a lower count is explained"),
+            Finding::Restored { from, .. } if from.number().is_none() => {
+                Some("a --back-up-data copy is restored")
+            }
             Finding::Restored { .. } => Some("data is restored"),
             Finding::Converted { .. } => Some("data is converted"),
             Finding::Carried(_) => Some("secrets are carried"),
@@ -120,10 +128,34 @@ impl World {
     }
 
     /// Copies and restores files before a planned start.
-    pub(super) fn prepare_files(&mut self, id: MemberId, binary: Digest) -> Result<(), Failure> {
-        let prepare =
-            |host: &mut ModelHost<'_>| complete(procedure::before_start(host, binary, None));
+    pub(super) fn prepare_files(
+        &mut self,
+        id: MemberId,
+        binary: Digest,
+        launch: LaunchConfig,
+        copy: Option<&DataCopy>,
+    ) -> Result<(), Failure> {
+        let copy = copy.map(|it| (CopyId::whole_directory(it.plan, it.binary), it.binary));
+        let purpose = match (&copy, launch) {
+            (Some((copy, writer)), _) => Purpose::BackedUpUpdate(copy, *writer),
+            (None, LaunchConfig::Previous { .. }) => Purpose::Rollback,
+            (None, _) => Purpose::Other,
+        };
+        let is_requested = self.is_rollback_requested(id);
+        let prepare = |host: &mut ModelHost<'_>| {
+            host.host.data.promises.is_rollback_requested |= is_requested;
+            complete(procedure::before_start(host, binary, purpose))
+        };
         Ok(self.with_data(id, prepare).unwrap_or(Ok(()))?)
+    }
+
+    /// Called when `good` is saved as the last good binary.
+    pub(super) fn retire_copies(&mut self, id: MemberId, good: Digest) -> Result<(), Failure> {
+        if self.member(id).host.copied_binaries().next().is_none() {
+            return Ok(());
+        }
+        let retired = self.with_data(id, |it| complete(procedure::retire_whole_copies(it, good)));
+        Ok(retired.unwrap_or(Ok(())).map_err(Hold::Failed)?)
     }
 
     /// Checks the nodes that serve, and lets clients write.
@@ -148,6 +180,9 @@ impl World {
             // A balancer learns of readiness only from a running daemon.
             let is_polled = is_awake && self.member(id).agent.machine.is_some();
             self.with_data(id, |model| {
+                if !is_awake && model.draws(Quirk::LapsingFence, 20) {
+                    model.host.data.fence = None;
+                }
                 let host = &mut *model.host;
                 let serves = is_polled && host.serves(model.now_ms) && host.data.fence.is_none();
                 if let Some(process) = host.model.running.as_ref().filter(|_| serves) {

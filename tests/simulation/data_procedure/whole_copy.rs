@@ -1,0 +1,139 @@
+//! Cases for `roll --back-up-data` and its rollback.
+
+use aegis_updates_core::data::procedure::Purpose;
+use aegis_updates_testbed::simulation::data::database::STRAY_FILE;
+
+use super::*;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Checks {
+    Counted,
+    Uncountable,
+    /// A plan of cluster version 1 calls only `before_start`.
+    Absent,
+}
+
+/// Runs a step, and runs it again if the daemon was killed in it.
+fn resume<T>(host: &mut ModelHost<'_>, step: impl Fn(&mut ModelHost<'_>) -> Result<T, Hold>) {
+    let mut result = step(host);
+    if std::mem::take(&mut host.is_killed) {
+        host.host.data.operations_left = None;
+        result = step(host);
+    }
+    result.unwrap();
+}
+
+fn switch(host: &mut ModelHost<'_>, checks: Checks, task: &DataTask, purpose: Purpose<'_>) {
+    if checks != Checks::Absent {
+        resume(host, |host| host.protect(task));
+    }
+    let mut process = host.host.model.running.take().unwrap();
+    resume(host, |host| {
+        complete(procedure::before_start(host, task.target, purpose))
+    });
+    process.digest = task.target;
+    host.host.model.running = Some(process);
+    crash(host);
+}
+
+fn serve(host: &mut ModelHost<'_>, checks: Checks) {
+    if checks != Checks::Absent {
+        resume(host, |host| host.verify());
+    }
+    host.host.data.fence = None;
+}
+
+/// Updates the node, writes `key`, and starts the previous binary again.
+fn roll_and_roll_back(host: &mut ModelHost<'_>, checks: Checks, key: u64) {
+    let (old, copy) = (running(host), "whole".parse().unwrap());
+    switch(
+        host,
+        checks,
+        &update_to("new"),
+        Purpose::BackedUpUpdate(&copy, old),
+    );
+    serve(host, checks);
+    put(host, "keys", key);
+    host.host.data.promises.is_rollback_requested = true;
+    switch(host, checks, &requested_rollback(old), Purpose::Rollback);
+}
+
+fn is_in_a_copy(host: &ModelHost<'_>, key: u64) -> bool {
+    let mut copies = host.host.data.copies.values();
+    copies.any(|copy| copy.files["keys"].rows.contains_key(&key))
+}
+
+#[test]
+fn rollback_restores_the_copy_wherever_the_daemon_is_killed() {
+    for checks in [Checks::Counted, Checks::Uncountable, Checks::Absent] {
+        let config = DataConfig {
+            is_countable: checks != Checks::Uncountable,
+            ..with_release(Conduct {
+                format: 1,
+                ..Conduct::default()
+            })
+        };
+        with_host(config, |host| {
+            let before = host.host.clone();
+            for operations in 0.. {
+                *host.host = before.clone();
+                host.host.data.operations_left = Some(operations);
+                roll_and_roll_back(host, checks, 99);
+                serve(host, checks);
+                let (data, case) = (
+                    &host.host.data,
+                    format!("{checks:?}, killed after {operations}"),
+                );
+                assert_eq!(data.files, before.data.files, "{case}");
+                assert_eq!(data.promises.violations, [], "{case}");
+                assert_eq!(data.records.restart, None, "{case}");
+                assert!(is_in_a_copy(host, 99), "{case}");
+                // A later rollback would restore it again.
+                assert_eq!(host.host.copied_binaries().count(), 0, "{case}");
+                if data.operations_left.is_some() {
+                    break;
+                }
+            }
+        });
+    }
+}
+
+#[test]
+fn second_rollback_in_one_plan_also_saves_the_replaced_files() {
+    with_host(DataConfig::default(), |host| {
+        for key in [98, 99] {
+            roll_and_roll_back(host, Checks::Counted, key);
+            serve(host, Checks::Counted);
+            assert!(is_in_a_copy(host, key));
+        }
+    });
+}
+
+#[test]
+fn update_after_an_unverified_rollback_is_compared() {
+    with_host(DataConfig::default(), |host| {
+        host.host.data.add_unreadable_file(STRAY_FILE);
+        roll_and_roll_back(host, Checks::Counted, 99);
+        restart(host, &update_to("bad"));
+        assert!(matches!(verify(host), Err(Hold::Missing(_))));
+    });
+}
+
+#[test]
+fn rollback_whose_copy_was_deleted_does_not_start() {
+    with_host(without_fence(), |host| {
+        let (old, copy) = (running(host), "whole".parse().unwrap());
+        switch(
+            host,
+            Checks::Counted,
+            &update_to("new"),
+            Purpose::BackedUpUpdate(&copy, old),
+        );
+        serve(host, Checks::Counted);
+        host.protect(&requested_rollback(old)).unwrap();
+        host.host.model.running = None;
+        host.host.data.copies.clear();
+        let result = complete(procedure::before_start(host, old, Purpose::Rollback));
+        assert_eq!(result, Err(Hold::NoSuchCopy(copy)));
+    });
+}

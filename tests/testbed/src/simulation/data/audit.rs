@@ -1,0 +1,257 @@
+//! Runs a step of the data checks, and compares its result with what the model knows to be true. A
+//! refusal or an alarm needs a real loss, and a pass must not hide one.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_core::data::copy::CopyKind;
+use aegis_updates_core::data::procedure::{self, Prepared};
+use aegis_updates_core::data::reading::{Amount, Loss};
+use aegis_updates_core::data::reasons::{Finding, Hold};
+use aegis_updates_core::host_machine::DataTask;
+
+use super::database::{CONVERTED_MODEL, OPAQUE_FILE, SERIES};
+use super::host::{Data, ModelHost, complete};
+use super::quirks::{UNSAVED_MODEL, Unsaved};
+
+/// What has happened during the current step.
+#[derive(Debug, Clone, Default)]
+pub struct StepFacts {
+    /// The models that clients changed.
+    pub written: BTreeSet<&'static str>,
+    /// The live database was counted.
+    pub is_counted: bool,
+    /// The step waited for the database's next save.
+    pub has_waited: bool,
+    pub has_last_trial_failed: bool,
+    /// How many points expired between two counts.
+    pub expiries: usize,
+}
+
+impl ModelHost<'_> {
+    pub fn rehearse(&mut self, task: &DataTask) -> Result<Prepared, Hold> {
+        self.host.data.step = StepFacts::default();
+        let unsaved = self.host.data.unsaved;
+        let result = complete(procedure::rehearse(self, task));
+        match &result {
+            Ok(prepared) => {
+                self.host.data.check_rehearsal(task, unsaved);
+                self.host.data.check_forecast(&prepared.findings);
+            }
+            Err(hold) => self.check_refusal(task, hold),
+        }
+        result
+    }
+
+    pub fn protect(&mut self, task: &DataTask) -> Result<Prepared, Hold> {
+        let data = &mut self.host.data;
+        data.step = StepFacts::default();
+        data.promises
+            .accepted
+            .extend(task.policy.accept_loss.iter().cloned());
+        let result = complete(procedure::protect(self, task));
+        let data = &mut self.host.data;
+        match &result {
+            Ok(_) if data.has_copy(task, CopyKind::WholeDirectory) => {
+                data.promises.has_counted_unsavable = false
+            }
+            Ok(_) if data.has_started() => {}
+            Ok(_) => {
+                data.promises.has_counted_unsavable = data.step.is_counted
+                    && data.has_unsavable_record()
+                    && data.running_delete.is_none()
+            }
+            Err(hold) => self.check_refusal(task, hold),
+        }
+        result
+    }
+
+    pub fn verify(&mut self) -> Result<Vec<Finding>, Hold> {
+        let data = &mut self.host.data;
+        data.step = StepFacts::default();
+        let (has_started, earlier) = (data.has_started(), data.records.unreported.clone());
+        let result = complete(procedure::verify(self));
+        let data = &mut self.host.data;
+        if let Ok(findings) = &result
+            && has_started
+        {
+            data.check_verified();
+            data.check_unsaved_reported(findings);
+        }
+        match &result {
+            // A daemon that was killed reports nothing.
+            Ok(findings) if !self.is_killed => data.check_findings(findings, &earlier),
+            Err(Hold::Missing(losses)) => {
+                losses.iter().for_each(|it| data.check_missing(&it.model))
+            }
+            _ => {}
+        }
+        result
+    }
+
+    /// A refusal names only losses that a restart by hand would have too.
+    fn check_refusal(&mut self, task: &DataTask, hold: &Hold) {
+        let Hold::WouldLose { losses, .. } = hold else {
+            return;
+        };
+        let can_convert = self.can_convert(task);
+        let (data, target) = (&mut self.host.data, self.config.conduct_of(task.target));
+        for Loss { model, amount } in losses {
+            let is_harmed = !target.keeps(&data.files, model);
+            let (rule, is_real) = match amount {
+                _ if model == CONVERTED_MODEL && can_convert => ("R10", false),
+                Amount::Changes { .. } => continue,
+                // The comparison is repeated once. Counts cannot tell a second expiry from a loss.
+                _ if model == SERIES && data.step.expiries > 1 => continue,
+                // Nor can they tell a lasting record from one that has replaced another since the save.
+                Amount::Records {
+                    is_unsaved: true, ..
+                } if data.step.has_waited
+                    && data.step.written.contains(UNSAVED_MODEL)
+                    && data.unsaved == Some(Unsaved::UntilNextSave) =>
+                {
+                    continue;
+                }
+                Amount::Records {
+                    is_unsaved: true, ..
+                } => (
+                    "R10",
+                    is_harmed || model == UNSAVED_MODEL && data.has_unsavable_record(),
+                ),
+                _ => (
+                    "R3",
+                    is_harmed || data.may_lack(model) || data.promises.doubted.contains(model),
+                ),
+            };
+            data.promises
+                .require(rule, is_real, "refuses a restart that would keep", model);
+        }
+    }
+
+    /// Whether the task is a rollback in which nothing stands in the way of a conversion.
+    fn can_convert(&self, task: &DataTask) -> bool {
+        let (data, mut releases) = (&self.host.data, self.config.conduct.values());
+        self.config.can_convert
+            && releases.all(|it| it.harm.is_none())
+            && data.step.is_counted
+            && !data.has_started()
+            && !data.may_lack(CONVERTED_MODEL)
+            && data.has_copy(task, CopyKind::BeforeUpdate)
+            && !data.has_copy(task, CopyKind::WholeDirectory)
+    }
+}
+
+impl Data {
+    fn has_started(&self) -> bool {
+        self.records
+            .restart
+            .as_ref()
+            .is_some_and(|it| it.started.is_some())
+    }
+
+    /// Whether the task is a rollback whose target has a copy of this kind.
+    fn has_copy(&self, task: &DataTask, kind: CopyKind) -> bool {
+        let mut copies = self.copies.values().map(|copy| &copy.info);
+        task.is_rollback && copies.any(|it| it.kind == kind && it.binary == Some(task.target))
+    }
+
+    /// A rehearsal that could see a record which no save stores passes only with consent.
+    fn check_rehearsal(&mut self, task: &DataTask, unsaved: Option<Unsaved>) {
+        let is_visible = match unsaved {
+            Some(Unsaved::Table) => true,
+            Some(Unsaved::Row) => !self.step.written.contains(UNSAVED_MODEL),
+            Some(Unsaved::UntilNextSave) | None => false,
+        };
+        let policy = &task.policy;
+        let is_allowed = !(is_visible && self.step.is_counted)
+            || policy.accepts(UNSAVED_MODEL)
+            || policy.skip_rehearsal
+            || task.is_rollback && self.step.has_last_trial_failed
+            || self.has_started()
+            || self.has_copy(task, CopyKind::WholeDirectory);
+        self.promises.require(
+            "R11",
+            is_allowed,
+            "passes a rehearsal with unsaved",
+            UNSAVED_MODEL,
+        );
+    }
+
+    /// If the stop has lost such a record, the verification reports that.
+    fn check_unsaved_reported(&mut self, findings: &[Finding]) {
+        let promises = &mut self.promises;
+        let is_allowed = !std::mem::take(&mut promises.has_counted_unsavable)
+            || promises.accepted.contains(UNSAVED_MODEL)
+            || promises.exposed.contains(UNSAVED_MODEL)
+            || findings
+                .iter()
+                .any(|it| matches!(it, Finding::Lost(it) if it.model == UNSAVED_MODEL));
+        promises.require(
+            "R12",
+            is_allowed,
+            "does not report the loss of unsaved",
+            UNSAVED_MODEL,
+        );
+    }
+
+    /// A forecast of a loss pauses the plan, so one expiry must not cause it.
+    fn check_forecast(&mut self, findings: &[Finding]) {
+        for finding in findings {
+            if let Finding::RollbackWouldLose(losses) = finding {
+                let is_allowed =
+                    self.step.expiries > 1 || losses.iter().all(|it| it.model != SERIES);
+                self.promises
+                    .require("R10", is_allowed, "forecasts the loss of", SERIES);
+            }
+        }
+    }
+
+    /// Records the reported losses, and checks that each is real. A restore may have undone the
+    /// `earlier` ones since they were found.
+    fn check_findings(&mut self, findings: &[Finding], earlier: &[Finding]) {
+        for finding in findings {
+            let Finding::Lost(lost) = finding else {
+                continue;
+            };
+            let model = &lost.model;
+            self.promises.reported.insert(model.clone());
+            let is_real = earlier.contains(finding)
+                || self.may_lack(model)
+                || model == UNSAVED_MODEL && self.promises.has_lost_unsaved
+                || self.step.has_last_trial_failed;
+            self.promises.require(
+                "R3",
+                is_real,
+                "reports a loss that did not happen in",
+                model,
+            );
+        }
+    }
+
+    /// A node fails only if going back may recover something.
+    fn check_missing(&mut self, model: &str) {
+        self.has_failed_verification = true;
+        if self.step.has_last_trial_failed {
+            self.promises.doubted.insert(model.to_owned());
+        }
+        let is_real = self.may_lack(model) || self.promises.doubted.contains(model);
+        self.promises.require(
+            "R12",
+            is_real,
+            "fails a node that has all its stored",
+            model,
+        );
+    }
+
+    /// Whether the model lacks saved records, or no count can tell.
+    fn may_lack(&self, model: &str) -> bool {
+        // A model's file may be gone or unreadable although clients had deleted all its records.
+        model != SERIES
+            && self
+                .files
+                .get(model)
+                .is_none_or(|file| file.rows.is_empty())
+            || model == CONVERTED_MODEL && self.files.contains_key(OPAQUE_FILE)
+            || self.lacks(model)
+            || self.promises.exposed.contains(model)
+    }
+}
