@@ -75,12 +75,19 @@ impl Protector {
             self.helper.clean_up().await?;
             let path = self.standby_path();
             let record = run_blocking(move || json_file::read::<Record>(&path)).await;
-            let hold = State::load(&self.helper).await?.hold;
+            let State {
+                hold, replicates, ..
+            } = State::load(&self.helper).await?;
             // A damaged record must not keep the node from returning to rotation.
             let record =
                 record.inspect_err(|error| tracing::warn!(%error, "ignoring the standby's record"));
+            // It may have held a loss.
+            let lost = Note::Interrupted
+                .loss(false)
+                .filter(|_| replicates && record.is_err());
             cache.record = record.ok().flatten().unwrap_or_default();
             cache.stored = Some(serde_json::json!(cache.record));
+            cache.record.unreported.extend(lost);
             // An earlier release keeps no record for its listener.
             if hold.is_some() {
                 (cache.record.watched, cache.record.can_listen) = (hold, true);

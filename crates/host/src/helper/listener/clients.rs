@@ -65,12 +65,14 @@ impl<'a> Clients<'a> {
     }
 
     /// Waits until the database has closed the sockets, which Aegis does only after the statement
-    /// that it is executing. Returns whether a request was cut.
+    /// that it is executing. Returns whether a request may still be running.
     pub async fn settle(self) -> bool {
         let deadline = Instant::now() + REQUEST_GRACE;
-        if !self.inodes.is_empty()
-            && let Ok(Some(pid)) = block_in_place(|| proc::find_socket_owner(&self.inodes))
-        {
+        if self.inodes.is_empty() {
+            return self.has_cut_request;
+        }
+        let owner = block_in_place(|| proc::find_socket_owner(&self.inodes));
+        if let Ok(Some(pid)) = owner {
             while proc::holds_any_socket(pid, &self.inodes) {
                 if Instant::now() >= deadline {
                     return true;
@@ -78,7 +80,7 @@ impl<'a> Clients<'a> {
                 sleep(POLL_INTERVAL).await;
             }
         }
-        self.has_cut_request
+        owner.is_err() && self.has_cut_request
     }
 
     fn connections(&self) -> io::Result<Vec<Socket>> {

@@ -175,7 +175,7 @@ impl Control {
         (listener.is_running() && self.is_running()).then_some(Fence(text))
     }
 
-    /// Whether the fence cut a connection whose request had no response yet.
+    /// Whether the fence cut a request that the database was not seen to finish.
     pub fn has_running_request(&self) -> bool {
         self.has(Flag::Cut)
     }

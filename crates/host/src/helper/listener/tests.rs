@@ -131,7 +131,7 @@ fn stalled_upload_is_cut_so_that_the_database_can_exit() {
         let _upload = begin_upload(settings.database).await;
         let node = Fixture::start(&settings).await;
         node.hold().await;
-        assert!(node.control.has_running_request() && node.control.fence().is_some());
+        assert!(!node.control.has_running_request() && node.control.fence().is_some());
         stop.cancel();
         until(|| server.is_finished()).await;
     });
