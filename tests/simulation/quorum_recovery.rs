@@ -232,3 +232,14 @@ fn update_waits_for_a_recovered_node_to_return() {
         world.oracle.violation()
     );
 }
+
+/// The same happens to a reverted node here, just before another node's rollback.
+#[test]
+fn rollback_waits_for_a_recovered_node_to_return() {
+    let world = simulate(523, false);
+    assert!(
+        !world.oracle.has_violation(),
+        "{:?}",
+        world.oracle.violation()
+    );
+}

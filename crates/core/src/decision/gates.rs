@@ -59,6 +59,9 @@ pub fn for_rollback(
         node,
         is_unhealthy,
     ));
+    if !is_unhealthy {
+        blocked.extend(others_in_rotation(state, view, plan, node).err());
+    }
     if blocked.is_empty() {
         blocked.extend(other_databases(state, view, plan, node).err());
     }
