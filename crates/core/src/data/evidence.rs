@@ -233,7 +233,7 @@ fn damage(facts: &Facts, target: &Reading) -> Result<Vec<Loss>, Stop> {
     Ok(damage)
 }
 
-/// Returns what the target lacks of what the writer read just before it.
+/// Returns the records that the writer read and the target, which ran next, did not.
 fn compare(facts: &Facts, control: &Reading, target: &Reading) -> Result<Vec<Loss>, Stop> {
     let mut losses = Vec::new();
     for loss in control.losses(target) {

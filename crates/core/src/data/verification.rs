@@ -12,7 +12,7 @@ use crate::base::digest::Digest;
 pub(super) struct Expected {
     pub reading: Reading,
     pub basis: Basis,
-    /// The copy that going back would restore, and the binary that would read it.
+    /// The copy that a rollback would restore, and the binary that would read it.
     pub source: Option<(CopyId, Digest)>,
     /// What that binary reads from it now. `None` unless a trial was needed and conclusive.
     pub control: Option<Reading>,
@@ -116,7 +116,7 @@ pub(super) fn is_explained(loss: &Loss, before: &Reading, after: &Reading) -> bo
 }
 
 impl Expected {
-    /// Whether going back would recover none of these records (R12).
+    /// Whether a rollback would recover none of these records (R12).
     fn is_final(&self, loss: &Loss, actual: &Reading) -> bool {
         let model = &loss.model;
         let control = self.control.as_ref().filter(|it| it.items(model).is_some());
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn node_fails_only_if_going_back_may_recover_something() {
+    fn node_fails_only_if_a_rollback_may_recover_something() {
         let tolerance = Tolerance::default();
         let plain = |_: &mut Reading| {};
         let busy = |it: &mut Reading| it.has_running_request = true;

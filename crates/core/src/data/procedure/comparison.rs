@@ -98,7 +98,7 @@ fn release_broke_login(host: &mut impl DataHost, restart: &Restart, binary: Dige
         && counted.is_some_and(|(_, then)| is_unbroken(then.as_ref(), host.fence().as_ref()))
 }
 
-/// Finds out what going back would recover, for the stored models that have shrunk. The trial
+/// Finds out what a rollback would recover, for the stored models that have shrunk. The trial
 /// follows the live count, so that expiry cannot make it read more.
 async fn read_sources(
     host: &mut impl DataHost,

@@ -56,6 +56,8 @@ impl Aegis {
             };
             match part {
                 Err(why) if why.is_interruption() => return Err(why),
+                // A refused listing leaves no entry. That is a finding for the current binary
+                // (`Reading::unlisted`), and a loss if only the target has the gap.
                 part => content.extend(part.unwrap_or_default()),
             }
         }

@@ -127,7 +127,7 @@ impl ModelHost<'_> {
         }
     }
 
-    /// Whether the task is a rollback in which nothing stands in the way of a conversion.
+    /// Whether the task is a rollback whose conversion nothing blocks.
     fn can_convert(&self, task: &DataTask) -> bool {
         let (data, mut releases) = (&self.host.data, self.config.conduct.values());
         self.config.can_convert
@@ -227,7 +227,7 @@ impl Data {
         }
     }
 
-    /// A node fails only if going back may recover something.
+    /// A node fails only if a rollback may recover something.
     fn check_missing(&mut self, model: &str) {
         self.has_failed_verification = true;
         if self.step.has_last_trial_failed {
