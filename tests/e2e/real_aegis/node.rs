@@ -31,10 +31,15 @@ pub struct Node {
 
 impl Node {
     pub async fn start(release: &Release) -> Self {
+        Self::start_on("127.0.0.1", release).await
+    }
+
+    pub async fn start_on(host: &str, release: &Release) -> Self {
         let directory = TempDir::new().unwrap();
         let ports: [Port; 5] = std::array::from_fn(|_| Port::lease().unwrap());
-        let [database, api, members, probes, agent_check] = ports.each_ref().map(Port::address);
+        let [_, api, members, probes, agent_check] = ports.each_ref().map(Port::address);
         let (root, port) = (directory.path().display(), ports[0].number);
+        let database = format!("{host}:{port}");
         let hook_library = build_hook_library(directory.path());
         let config = format!(
             r#"[node]
@@ -52,7 +57,7 @@ agent_check = "{agent_check}"
 address = "http://{database}"
 install_path = "{root}/aegis-server"
 log = "{root}/database.log"
-arguments = ["--host", "127.0.0.1", "--port", "{port}", "--node-id", "n1", "--data-dir", "{root}/data"]
+arguments = ["--host", "{host}", "--port", "{port}", "--node-id", "n1", "--data-dir", "{root}/data"]
 environment = {{ LD_PRELOAD = {hook_library:?} }}
 "#
         );

@@ -3,7 +3,7 @@
 //! A model is one kind of data, such as SQL tables, keys or documents.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use aegis_updates_core::data::reading::{Items, Reading};
 use aegis_updates_core::data::unknown::Unknown;
@@ -21,6 +21,16 @@ use crate::storage::files;
 /// The source address from which the daemon reaches its database while clients are refused. The
 /// daemon lacks the capability to mark its sockets.
 pub const FENCE_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 174, 97, 1);
+/// IPv6 has no spare loopback address, so the listener adds this unique local one to `lo`.
+pub const FENCE_SOURCE_V6: Ipv6Addr = Ipv6Addr::new(0xfd7c, 0x93d2, 0xae61, 0, 0, 0, 0, 1);
+
+/// Returns the exempt source address for connections to `database`.
+pub const fn fence_source(database: IpAddr) -> IpAddr {
+    match database {
+        IpAddr::V4(_) => IpAddr::V4(FENCE_SOURCE),
+        IpAddr::V6(_) => IpAddr::V6(FENCE_SOURCE_V6),
+    }
+}
 
 /// The only model that Aegis replicates.
 pub const REPLICATED_MODEL: &str = "sql";

@@ -21,7 +21,7 @@ pub use aegis::Aegis;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::fleet::view::Replication;
 use aegis_updates_core::plans::version;
-pub use data::{FENCE_SOURCE, REPLICATED_MODEL};
+pub use data::{FENCE_SOURCE, FENCE_SOURCE_V6, REPLICATED_MODEL, fence_source};
 pub use error::Error;
 pub use http::Http;
 use serde::{Deserialize, Serialize};

@@ -67,13 +67,14 @@ impl Session<'_> {
             ]);
         }
         let database = resolve_one(&protector.address).await?;
-        let bind = match argument(arguments, &["--host", "-H"]) {
-            Some(host) => resolve_one(&format!("{host}:0")).await?.ip(),
-            None => database.ip(),
-        };
-        // The daemon's own requests are recognized by an IPv4 loopback address.
-        let refuses_clients = database.is_ipv4()
-            && (bind.is_ipv4() || bind.is_unspecified())
+        // Aegis ignores a host name, and an IPv6 address without brackets.
+        let host = argument(arguments, &["--host", "-H"]);
+        let bind = host.and_then(|host| format!("{host}:0").parse().ok());
+        let bind = bind.unwrap_or(database).ip().to_canonical();
+        // The daemon's own requests are recognized by their source address on the loopback interface.
+        let refuses_clients = (bind.is_ipv4() == database.is_ipv4()
+            || bind == Ipv6Addr::UNSPECIFIED)
+            && database.ip() == database.ip().to_canonical()
             && std::net::UdpSocket::bind((database.ip(), 0)).is_ok();
         Ok((refuses_clients || !peers.is_empty()).then_some(Settings {
             database,
@@ -147,7 +148,7 @@ fn has_outgoing_connection(pid: u32, own_port: u16) -> bool {
     let mut sockets =
         tcp::sockets(StateFlags::SYN_SENT | StateFlags::ESTABLISHED).unwrap_or_default();
     sockets.retain(|it| {
-        it.local().port() != own_port && it.traffic().is_some_and(|it| it.segments_received == 0)
+        it.local().port() != own_port && it.traffic().is_none_or(|it| it.segments_received == 0)
     });
     let inodes: Vec<_> = sockets.iter().map(tcp::Socket::inode).collect();
     proc::holds_any_socket(pid, &inodes)

@@ -14,6 +14,7 @@ pub(crate) mod vault;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -30,7 +31,7 @@ use super::ca_file::{CaFile, Server};
 use super::reloaded::Reloaded;
 use super::request::BufferedResponse;
 use super::{Error, HealthSample, Peer, PeerView, Probe, RejoinEvidence, request};
-use crate::adapter::FENCE_SOURCE;
+use crate::adapter::{FENCE_SOURCE, FENCE_SOURCE_V6};
 
 /// The administrator that a trial creates in its copy of the data.
 pub(crate) const TRIAL_USER: &str = "aegis-updates-trial";
@@ -97,10 +98,12 @@ pub struct Aegis {
     settings: Settings,
     login: Mutex<Option<Reloaded<Credentials>>>,
     ca_file: Option<CaFile>,
-    /// While this file exists, the host refuses the server's clients.
+    /// While this file exists, the host refuses the server's clients. For a server on an IPv6
+    /// address, the file has the extension `v6`.
     fence_marker: Option<PathBuf>,
-    /// The client that such a host lets through.
+    /// The clients that such a host lets through.
     fenced_client: Client,
+    fenced_client_v6: Client,
     scheme: &'static str,
     client: Client,
     peer_client: Client,
@@ -138,6 +141,11 @@ impl Aegis {
             peer_client: request::client(settings.timeout, trust(Server::Peer)?)?,
             fenced_client: request::client_from(
                 Some(FENCE_SOURCE.into()),
+                settings.timeout,
+                trust(Server::Local)?,
+            )?,
+            fenced_client_v6: request::client_from(
+                Some(FENCE_SOURCE_V6.into()),
                 settings.timeout,
                 trust(Server::Local)?,
             )?,
@@ -198,10 +206,16 @@ impl Aegis {
     }
 
     fn client_for(&self, address: &str) -> &Client {
+        let marker = self.fence_marker.as_ref();
         if address != self.settings.address {
             &self.peer_client
-        } else if self.fence_marker.as_ref().is_some_and(|it| it.exists()) {
+        } else if marker.is_some_and(|it| it.exists()) {
             &self.fenced_client
+        } else if marker.is_some_and(|it| it.with_extension("v6").exists())
+            // The file can survive a reboot, which removes the address.
+            && UdpSocket::bind((FENCE_SOURCE_V6, 0)).is_ok()
+        {
+            &self.fenced_client_v6
         } else {
             &self.client
         }

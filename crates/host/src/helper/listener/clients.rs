@@ -11,7 +11,7 @@ use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
 use super::{OWN_MARK, POLL_INTERVAL, Settings};
-use crate::adapter::FENCE_SOURCE;
+use crate::adapter::fence_source;
 use crate::process::proc;
 use crate::process::tcp::{self, Socket, StateFlags, Traffic};
 
@@ -22,7 +22,7 @@ const QUIET_MS: u32 = 100;
 
 pub struct Clients<'a> {
     settings: &'a Settings,
-    /// The sockets that were reset.
+    /// The sockets that were reset, or whose request could not be cut.
     inodes: Vec<u64>,
     has_cut_request: bool,
 }
@@ -43,7 +43,7 @@ impl<'a> Clients<'a> {
         loop {
             let mut is_waiting = false;
             for socket in self.connections()? {
-                let traffic = socket.traffic().unwrap_or_default();
+                let traffic = socket.traffic();
                 let first = *first_seen.entry(socket.remote()).or_insert(traffic);
                 if !has_finished(first, traffic) && Instant::now() < deadline {
                     is_waiting = true;
@@ -52,7 +52,10 @@ impl<'a> Clients<'a> {
                 self.has_cut_request |= awaits_response(traffic);
                 match socket.reset() {
                     Ok(()) => self.inodes.push(socket.inode()),
-                    Err(error) if awaits_response(traffic) => return Err(error),
+                    Err(error) if awaits_response(traffic) => {
+                        self.inodes.push(socket.inode());
+                        return Err(error);
+                    }
                     // The database closes an idle connection when it stops.
                     Err(_) => {}
                 }
@@ -88,7 +91,7 @@ impl<'a> Clients<'a> {
             block_in_place(|| tcp::sockets(StateFlags::ESTABLISHED | StateFlags::CLOSE_WAIT))?;
         sockets.retain(|socket| {
             socket.is_at(self.settings.bind, self.settings.database.port())
-                && socket.remote().ip() != FENCE_SOURCE
+                && socket.remote().ip() != fence_source(self.settings.database.ip())
                 && !socket.has_mark(OWN_MARK)
         });
         Ok(sockets)
@@ -96,18 +99,41 @@ impl<'a> Clients<'a> {
 }
 
 /// Whether the client was the last to send. The kernel's times have a resolution of a few
-/// milliseconds, and equal times usually mean a fast response.
-const fn awaits_response(traffic: Traffic) -> bool {
-    traffic.segments_received > 0
-        && (traffic.segments_sent == 0 || traffic.received_ago_ms < traffic.sent_ago_ms)
+/// milliseconds, and equal times usually mean a fast response. If the traffic is unknown, a request
+/// may be running.
+fn awaits_response(traffic: Option<Traffic>) -> bool {
+    traffic.is_none_or(|traffic| {
+        traffic.segments_received > 0
+            && (traffic.segments_sent == 0 || traffic.received_ago_ms < traffic.sent_ago_ms)
+    })
 }
 
 /// Whether the connection is between two requests. A busy keep-alive connection is never quiet, so an
 /// exchange since `first` also counts.
-const fn has_finished(first: Traffic, now: Traffic) -> bool {
-    let has_exchanged = now.segments_sent != first.segments_sent
-        && now.segments_received != first.segments_received;
-    !awaits_response(now)
-        && now.unacknowledged_bytes == 0
-        && (has_exchanged || now.sent_ago_ms >= QUIET_MS)
+fn has_finished(first: Option<Traffic>, now: Option<Traffic>) -> bool {
+    let Some(now) = now.filter(|_| !awaits_response(now)) else {
+        return false;
+    };
+    let has_exchanged = first.is_some_and(|first| {
+        now.segments_sent != first.segments_sent && now.segments_received != first.segments_received
+    });
+    now.unacknowledged_bytes == 0 && (has_exchanged || now.sent_ago_ms >= QUIET_MS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_traffic_never_shows_that_a_request_has_finished() {
+        let start = Some(Traffic::default());
+        let responding = Some(Traffic {
+            segments_sent: 1,
+            segments_received: 1,
+            ..Traffic::default()
+        });
+        assert!(awaits_response(None) && !awaits_response(start));
+        assert!(has_finished(start, responding));
+        assert!(!has_finished(None, responding) && !has_finished(start, None));
+    }
 }

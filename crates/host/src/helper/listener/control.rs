@@ -17,6 +17,7 @@
 //! `unfenced`. Files that describe a running process are not synced.
 
 use std::fs::{self, File};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -48,6 +49,8 @@ pub(super) enum Flag {
     Open,
     /// Clients may be refused, so the daemon must use `FENCE_SOURCE`.
     Marker,
+    /// The same for `FENCE_SOURCE_V6`.
+    MarkerV6,
     /// The fence cut a request.
     Cut,
     /// The hold has no fence, because a request could not be cut.
@@ -60,6 +63,7 @@ impl Flag {
             Self::Active => "active",
             Self::Open => "open",
             Self::Marker => "marker",
+            Self::MarkerV6 => "marker.v6",
             Self::Cut => "cut",
             Self::Unfenced => "unfenced",
         }
@@ -125,6 +129,12 @@ impl Control {
 
     pub(super) fn set(&self, flag: Flag, is_set: bool) -> Result<(), String> {
         self.set_file(flag.name(), is_set)
+    }
+
+    /// Shows the daemon the address family of the database whose clients may be refused, if any.
+    pub(super) fn set_marker(&self, database: Option<SocketAddr>) -> Result<(), String> {
+        self.set(Flag::Marker, database.is_some_and(|it| it.is_ipv4()))?;
+        self.set(Flag::MarkerV6, database.is_some_and(|it| it.is_ipv6()))
     }
 
     fn has(&self, flag: Flag) -> bool {

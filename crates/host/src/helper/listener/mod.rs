@@ -113,7 +113,10 @@ async fn listen(
 ) -> Result<(), String> {
     control.lower_fence()?;
     control.set(Flag::Open, false)?;
-    control.set(Flag::Marker, settings.refuses_clients)?;
+    if settings.refuses_clients && settings.database.is_ipv6() {
+        rules::add_ipv6_source().await?;
+    }
+    control.set_marker(settings.refuses_clients.then_some(settings.database))?;
     let queue = Queue::open(control.clone(), STORE_BYTES_MAX)?;
     let cannot_listen = |error| format!("cannot open a transparent socket: {error}");
     let sockets = peers::bind(&settings).map_err(cannot_listen)?;
@@ -150,7 +153,7 @@ async fn listen(
         _ = nft.wait() => return Err("nft exited, which removed its rules".to_owned()),
     }
     let _ = nft.kill().await;
-    control.set(Flag::Marker, false)
+    control.set_marker(None)
 }
 
 impl Listener {

@@ -19,7 +19,7 @@ use tokio::process::{Child, ChildStdin};
 use tokio::time::timeout;
 
 use super::{OWN_MARK, Settings};
-use crate::adapter::FENCE_SOURCE;
+use crate::adapter::{FENCE_SOURCE_V6, fence_source};
 use crate::helper::tools::{run_tool, tool_command};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -67,6 +67,13 @@ pub async fn probe() -> Result<(), String> {
     let table = Table::new(settings, vec![(address, 2).into()]);
     let commands = [table.create(), table.rules(Mode::Fenced)].concat();
     run_tool(tool_command("nft").arg("--check").arg(commands.join("; "))).await
+}
+
+/// Adds the exempt IPv6 address. It is deprecated, so that the kernel avoids it as the source of other
+/// connections. It stays until a reboot, because open connections and this host's other nodes use it.
+pub async fn add_ipv6_source() -> Result<(), String> {
+    let arguments = format!("address replace {FENCE_SOURCE_V6}/128 dev lo nodad preferred_lft 0");
+    run_tool(tool_command("ip").args(arguments.split(' '))).await
 }
 
 impl Rules {
@@ -170,6 +177,7 @@ impl Table {
                 database.port()
             ),
         };
+        let (family, source) = (family(database.ip()), fence_source(database.ip()));
         let mut commands = Vec::new();
         for (chain, rules) in [
             ("prerouting", self.diversion(mode)),
@@ -177,7 +185,7 @@ impl Table {
         ] {
             let add = format!("add rule {} {chain}", self.name);
             if !rules.is_empty() {
-                commands.push(format!("{add} iif lo ip saddr {FENCE_SOURCE} accept"));
+                commands.push(format!("{add} iif lo {family} saddr {source} accept"));
                 commands.push(format!("{add} iif lo meta mark {OWN_MARK} accept"));
             }
             commands.extend(

@@ -1,6 +1,6 @@
 //! Starts and ends the listener under traffic, with the kernel's real rules.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::process::Command;
 use std::sync::Mutex;
 
@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::upstream::{QUERY_PATH, REPLICATED_HEADER};
 use super::*;
-use crate::adapter::FENCE_SOURCE;
+use crate::adapter::fence_source;
 
 const CYCLES: u32 = 20;
 const PEERS: u64 = 3;
@@ -60,7 +60,7 @@ fn standby_and_hold_store_writes_behind_a_firewall() {
                 database: (address, port).into(),
                 bind: bind.parse().unwrap(),
                 peers: [address].into(),
-                refuses_clients: address.is_ipv4(),
+                refuses_clients: true,
             })
             .await;
         }
@@ -101,24 +101,59 @@ async fn crash_and_restart(settings: Settings) {
 #[test]
 #[ignore = "needs root and nft: cargo xtask test --real"]
 fn hold_lets_a_request_finish_and_closes_idle_connections() {
+    isolate(hold_with_clients(Ipv4Addr::LOCALHOST.into()));
+}
+
+#[test]
+#[ignore = "needs root and nft: cargo xtask test --real"]
+fn hold_fences_a_database_on_an_ipv6_address() {
+    isolate(hold_with_clients(Ipv6Addr::LOCALHOST.into()));
+}
+
+async fn hold_with_clients(address: IpAddr) {
+    let mut settings = upload_server(CancellationToken::new()).await.0;
+    settings.database.set_ip(address);
+    let (node, database) = (Fixture::start(&settings).await, settings.database);
+    let mut idle = TcpStream::connect(database).await.unwrap();
+    idle.write_all(b"GET /health HTTP/1.1\r\n\r\n")
+        .await
+        .unwrap();
+    idle.readable().await.unwrap();
+    let mut upload = begin_upload(database).await;
+    node.control.hold().unwrap();
+    assert!(idle.read_to_end(&mut Vec::new()).await.is_err());
+    assert!(TcpStream::connect(database).await.is_err());
+    assert_eq!(node.control.fence(), None);
+    upload.write_all(b"b").await.unwrap();
+    expect_ok(upload).await;
+    until(|| node.control.fence().is_some()).await;
+    assert!(!node.control.has_running_request());
+    expect_ok(request((fence_source(database.ip()), 0).into(), database, "/health").await).await;
+}
+
+#[test]
+#[ignore = "needs root and nft: cargo xtask test --real"]
+fn request_that_outlives_its_reset_is_reported_until_the_fence_ends() {
     isolate(async {
-        let settings = upload_server(CancellationToken::new()).await.0;
-        let (node, database) = (Fixture::start(&settings).await, settings.database);
-        let mut idle = TcpStream::connect(database).await.unwrap();
-        idle.write_all(b"GET /health HTTP/1.1\r\n\r\n")
-            .await
-            .unwrap();
-        idle.readable().await.unwrap();
-        let mut upload = begin_upload(database).await;
+        let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let database = socket.local_addr().unwrap();
+        let settings = Settings {
+            database,
+            bind: database.ip(),
+            peers: BTreeSet::new(),
+            refuses_clients: true,
+        };
+        let mut client = begin_upload(database).await;
+        // Aegis keeps the socket open while it executes a statement.
+        let _executing = socket.accept().await.unwrap();
+        let node = Fixture::start(&settings).await;
         node.control.hold().unwrap();
-        assert!(idle.read_to_end(&mut Vec::new()).await.is_err());
-        assert!(TcpStream::connect(database).await.is_err());
-        assert_eq!(node.control.fence(), None);
-        upload.write_all(b"b").await.unwrap();
-        expect_ok(upload).await;
+        assert!(client.read_to_end(&mut Vec::new()).await.is_err());
         until(|| node.control.fence().is_some()).await;
+        assert!(node.control.has_running_request());
+        node.control.release().unwrap();
+        until(|| node.control.is_finished()).await;
         assert!(!node.control.has_running_request());
-        expect_ok(request((FENCE_SOURCE, 0).into(), database, "/health").await).await;
     });
 }
 
@@ -154,7 +189,6 @@ fn expired_lease_ends_the_hold_and_the_standby() {
 /// A listener that begins as a standby.
 struct Fixture {
     control: Control,
-    refuses_clients: bool,
     directory: tempfile::TempDir,
 }
 
@@ -167,16 +201,12 @@ impl Fixture {
         let (own, path) = (settings.clone(), directory.path().to_owned());
         tokio::spawn(async move { run(own, &path).await.unwrap() });
         until(|| control.listener_id().is_some()).await;
-        Self {
-            control,
-            refuses_clients: settings.refuses_clients,
-            directory,
-        }
+        Self { control, directory }
     }
 
     async fn hold(&self) {
         self.control.hold().unwrap();
-        until(|| self.control.is_holding(self.refuses_clients)).await;
+        until(|| self.control.is_holding(true)).await;
     }
 }
 

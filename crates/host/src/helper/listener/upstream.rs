@@ -17,8 +17,8 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 use super::{OWN_MARK, Settings};
-use crate::adapter::FENCE_SOURCE;
 use crate::adapter::aegis::count::next_forwarded_for;
+use crate::adapter::fence_source;
 
 pub(crate) const QUERY_PATH: &str = "/api/v1/query";
 /// Tells the Aegis database not to replicate the statement again.
@@ -32,7 +32,7 @@ const RESPONSE_MAX: usize = 1 << 20;
 
 pub(crate) struct Upstream {
     database: SocketAddr,
-    /// Connections come from `FENCE_SOURCE`, so that they are not cut with those of clients.
+    /// Connections come from `fence_source`, so that they are not cut with those of clients.
     is_fenced: bool,
 }
 
@@ -120,7 +120,7 @@ impl Upstream {
     async fn connect(&self) -> io::Result<TcpStream> {
         let socket = own_socket(self.database.ip())?;
         if self.is_fenced {
-            socket.bind((FENCE_SOURCE, 0).into())?;
+            socket.bind((fence_source(self.database.ip()), 0).into())?;
         }
         socket.connect(self.database).await
     }
