@@ -27,6 +27,7 @@ mod replicated;
 mod repository_lifetime;
 mod signing_keys;
 mod staging;
+mod standby;
 mod supervisor_recovery;
 mod swap;
 mod test_host;

@@ -38,6 +38,26 @@ fn manager(root: &Path, port: &Port) -> Arc<BuiltinManager> {
     Arc::new(BuiltinManager::new(settings, port.number, Vec::new()))
 }
 
+pub fn protector(root: &Path, port: &Port, settings: Value) -> Protector {
+    Protector {
+        adapter: adapter(settings),
+        process: manager(root, port),
+        link: Arc::new(FakeCluster::new()),
+        helper: Helper {
+            directory: root.join("checks"),
+            command: vec!["false".into()],
+            transient_unit: None,
+        },
+        install: root.join("database").into(),
+        binaries: Vec::new(),
+        address: port.address(),
+        data_dir: Some(root.join("data")),
+        configured_launch: Arc::new(|| None),
+        carries_secrets: false,
+        memory: Default::default(),
+    }
+}
+
 #[tokio::test]
 async fn hard_fork_transfers_no_leadership() {
     let (directory, port) = (tempfile::tempdir().unwrap(), Port::lease().unwrap());
@@ -85,23 +105,7 @@ async fn rollback_ignores_the_copy_of_an_earlier_release() {
     let (root, binary) = (directory.path(), Digest::of(b"old"));
     fs::create_dir_all(root.join(format!("data/.aegis-updates/p-1-{binary}/log"))).unwrap();
     Store::create(&DataDir::open(&root.join("data"), None).unwrap()).unwrap();
-    let protector = |settings| Protector {
-        adapter: adapter(settings),
-        process: manager(root, &port),
-        link: Arc::new(FakeCluster::new()),
-        helper: Helper {
-            directory: root.join("checks"),
-            command: vec!["false".into()],
-            transient_unit: None,
-        },
-        install: root.join("database").into(),
-        binaries: Vec::new(),
-        address: port.address(),
-        data_dir: Some(root.join("data")),
-        configured_launch: Arc::new(|| None),
-        carries_secrets: false,
-        memory: Default::default(),
-    };
+    let protector = |settings| protector(root, &port, settings);
     let probe = json!({ "url": format!("http://{}/", port.address()) });
     let standalone = protector(json!({ "health": probe }));
     assert!(standalone.has_whole_copy(binary).await);

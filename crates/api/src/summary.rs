@@ -233,18 +233,21 @@ fn verdict(state: &State, inputs: &SummaryInputs) -> Verdict {
             Kind::Drain => Verdict::Maintenance,
             Kind::Rollback => Verdict::GoingBack,
         },
-        None if returning_node(inputs).is_some() => Verdict::Starting,
+        None if settling_node(inputs).is_some() => Verdict::Starting,
         None if all_reachable && all_reported && !state.is_membership_settling() => Verdict::Ok,
         None => Verdict::Starting,
     }
 }
 
-/// Returns the wait of a healthy node that is not in rotation yet.
-fn returning_node(inputs: &SummaryInputs) -> Option<&Wait> {
-    inputs
-        .waits
-        .iter()
-        .find(|wait| wait.code == wait_reasons::OUT_OF_ROTATION)
+/// Returns the wait of a healthy node that is not in rotation yet, or whose loss is not recorded yet.
+fn settling_node(inputs: &SummaryInputs) -> Option<&Wait> {
+    inputs.waits.iter().find(|wait| {
+        [
+            wait_reasons::OUT_OF_ROTATION,
+            wait_reasons::DATA_LOSS_PENDING,
+        ]
+        .contains(&wait.code.as_str())
+    })
 }
 
 /// Builds the one-line explanation of the verdict.
@@ -261,7 +264,7 @@ fn headline(
             format!("{reachable} of {count} daemons are reachable; the databases are not affected")
         }
         Verdict::Starting if reachable == count => {
-            let why = returning_node(inputs)
+            let why = settling_node(inputs)
                 .map_or("the cluster's membership is changing", |wait| {
                     wait.detail.as_str()
                 });

@@ -1,5 +1,5 @@
 //! Tests the write listener with the real Aegis server: a crash during the soak, a lapse before the
-//! stop, an unprotected outage, and a request in flight.
+//! stop, an unprotected outage, a rejected write, and a request in flight.
 
 use std::fs;
 use std::path::Path;
@@ -96,6 +96,48 @@ async fn crash_during_the_soak_loses_nothing_and_unprotected_outage_is_reported(
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
+async fn rejected_replay_is_reported_by_the_command_and_does_not_fail_the_plan() {
+    let mut tools = stage::tools(Timings::DEMO);
+    tools
+        .environment
+        .push((FAIL_POINT_ENV.to_owned(), "fail-point".to_owned()));
+    let mut aegis = AegisCluster::with_tools(tools, &[]).await;
+    // The crash keeps the database down for the write.
+    fs::write(
+        aegis.cluster.hosts[1].directory.join("fail-point"),
+        "stop.after",
+    )
+    .unwrap();
+    let arguments = [
+        &["--yes", "restart", "--nodes", "n2", "--detach"],
+        &FAST_ROLL_FLAGS[..],
+    ]
+    .concat();
+    assert_output(&run_cli(&aegis.cluster, "n1", &arguments).await, 0, &[]);
+    wait_for(WAIT_TIMEOUT, "the daemon crashes", async || {
+        aegis.cluster.hosts[1].unexpected_exit()
+    })
+    .await;
+    let body = r#"{"sql":"INSERT INTO absent VALUES (1)"}"#;
+    let request = format!(
+        "POST /api/v1/query HTTP/1.1\r\nx-aegis-replicated: true\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let mut peer = TcpStream::connect(&aegis.nodes[1].address).await.unwrap();
+    peer.write_all(request.as_bytes()).await.unwrap();
+    peer.readable().await.unwrap();
+    aegis.cluster.start_daemon("n2").unwrap();
+
+    let ended = run_cli(&aegis.cluster, "n1", &["watch", "p-1", "-o", "json"]).await;
+    assert_output(
+        &ended,
+        0,
+        &["warning: n2", "lost data: 1 record of replicated-writes"],
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
 async fn lapsed_protection_is_set_up_again_before_the_stop() {
     let mut tools = stage::tools(Timings::DEMO);
     tools
@@ -137,7 +179,17 @@ async fn lapsed_protection_is_set_up_again_before_the_stop() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root and aegis-server: cargo xtask test --real"]
 async fn direct_clients_neither_block_the_stop_nor_lose_writes() {
-    let node = Node::start(&prebuilt_server(NEW)).await;
+    restart_with_direct_clients("127.0.0.1").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and aegis-server: cargo xtask test --real"]
+async fn direct_clients_are_shut_out_over_ipv6() {
+    restart_with_direct_clients("[::1]").await;
+}
+
+async fn restart_with_direct_clients(host: &str) {
+    let node = Node::start_on(host, &prebuilt_server(NEW)).await;
     let mut upload = TcpStream::connect(&node.client.address).await.unwrap();
     let unfinished = b"POST /api/v1/kv/keys HTTP/1.1\r\nhost: db\r\ncontent-type: application/json\r\ncontent-length: 100\r\n\r\n{";
     upload.write_all(unfinished).await.unwrap();

@@ -7,6 +7,7 @@
 //! A journal record holds one `Fact`, such as a change of a node's status. `json_events` prints the
 //! records to stdout as JSON lines instead of showing progress.
 
+use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
@@ -17,7 +18,10 @@ use aegis_updates_api::plans::{PlanResponse, PlanWriteResponse};
 use aegis_updates_api::summary::{Summary, Verdict};
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::text::split_log;
-use aegis_updates_core::decision::wait_reasons::{OUT_OF_ROTATION, ROLLBACK_FAILED};
+use aegis_updates_core::decision::wait::Wait;
+use aegis_updates_core::decision::wait_reasons::{
+    DATA_LOSS_PENDING, DATA_LOST, OUT_OF_ROTATION, ROLLBACK_FAILED,
+};
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::plans::spec::Kind;
@@ -325,19 +329,47 @@ fn without_outcome(summary: &Summary, plan: &Plan) -> Summary {
     rest
 }
 
+/// Warns once of each of the plan's nodes that has a loss. A loss does not fail the release, so neither
+/// the exit code nor the plan's JSON shows it.
+fn warn_of_losses(plan: &Plan, summary: &Summary, warned: &mut BTreeSet<Option<String>>) {
+    for wait in summary.waits.iter().filter(|wait| concerns(wait, plan)) {
+        if [DATA_LOST, DATA_LOSS_PENDING].contains(&wait.code.as_str())
+            && warned.insert(wait.subject.clone())
+        {
+            remark(&format!("warning: {}", wait.detail));
+        }
+    }
+}
+
+fn concerns(wait: &Wait, plan: &Plan) -> bool {
+    let mut names = plan.nodes.iter().map(|node| node.node.as_str());
+    names.any(|name| wait.subject.as_deref() == Some(name))
+}
+
 /// Returns the summary to print after `plan` has stopped. A plan can end before the health sample
-/// that shows its last node back in rotation, so this waits briefly for that sample.
+/// that shows its last node back in rotation, and before a host has reported a pending loss, so this
+/// waits briefly for both.
 async fn settled_summary(session: &Session, plan: &Plan) -> Option<Summary> {
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     let is_done = matches!(plan.status, PlanStatus::Completed | PlanStatus::RolledBack);
+    let mut warned = BTreeSet::new();
     loop {
-        let summary: Summary = session.client.summary().await.ok()?;
+        let Ok(summary) = session.client.summary().await else {
+            remark("warning: cannot check whether a node lost data. Run `aegis-updates status`");
+            return None;
+        };
+        // Below cluster version 3, a pending loss disappears without a record.
+        warn_of_losses(plan, &summary, &mut warned);
         let is_behind = summary.waits.iter().any(|wait| {
-            let mut names = plan.nodes.iter().map(|node| node.node.as_str());
-            (wait.code == OUT_OF_ROTATION || (is_done && wait.code == "database_down"))
-                && names.any(|name| wait.subject.as_deref() == Some(name))
+            concerns(wait, plan)
+                && match wait.code.as_str() {
+                    DATA_LOSS_PENDING => true,
+                    OUT_OF_ROTATION => plan.ended_at.is_some(),
+                    "database_down" => is_done,
+                    _ => false,
+                }
         });
-        if !is_behind || plan.ended_at.is_none() || Instant::now() >= deadline {
+        if !is_behind || Instant::now() >= deadline {
             return Some(summary);
         }
         sleep(SETTLE_INTERVAL).await;

@@ -198,6 +198,7 @@ impl Records {
                 &self.refused_rollback,
                 Some(Hold::NotRehearsed(why)) if !why.may_pass()
             ),
+            ..DataStatus::default()
         }
     }
 }

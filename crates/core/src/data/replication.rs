@@ -30,6 +30,7 @@ pub struct ActivePlan {
     pub accepts_loss: bool,
     /// A reported loss would pause the plan, and a paused plan rolls no failed node back. The host
     /// therefore keeps a possible loss until the plan has ended, paused or begun its rollback.
+    /// Meanwhile, its health samples show the loss.
     pub defers_reports: bool,
 }
 
@@ -161,8 +162,13 @@ impl Note {
     /// Returns the loss to report for this finding, if any.
     pub fn loss(&self, is_accepted: bool) -> Option<LostData> {
         let (records, cause) = match self {
-            Self::Replayed(_) | Self::Rejected(..) | Self::RowGap { .. } => return None,
-            Self::InDoubt(writes, _) => (Some(*writes), LossCause::Interrupted),
+            Self::Replayed(_) | Self::RowGap { .. } => return None,
+            // A peer sends only statements that it has applied. The listener's acknowledgement ended
+            // its retries, and the replay may meet other rows or another binary. Aegis's error is too
+            // vague to rule that out.
+            Self::Rejected(writes, _) | Self::InDoubt(writes, _) => {
+                (Some(*writes), LossCause::Interrupted)
+            }
             Self::Interrupted | Self::Down | Self::Hung { .. } => (None, LossCause::Interrupted),
             Self::StoreFull(_) => (None, LossCause::StoreFull),
             Self::Reordered => (None, LossCause::Reordered),
@@ -323,7 +329,11 @@ mod tests {
     #[test]
     fn report_yields_losses_unless_they_are_accepted() {
         for (report, expected) in [
-            (r#"{"replayed":3,"rejected":1}"#, None),
+            (r#"{"replayed":3}"#, None),
+            (
+                r#"{"replayed":3,"rejected":1}"#,
+                Some((Some(1), LossCause::Interrupted, false)),
+            ),
             (
                 r#"{"in_doubt":2}"#,
                 Some((Some(2), LossCause::Interrupted, false)),

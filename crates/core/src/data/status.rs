@@ -17,6 +17,8 @@ pub struct DataStatus {
     pub rollback_loses: BTreeSet<String>,
     /// The host refused its last rollback because it cannot rehearse it.
     pub rollback_needs_skip_rehearsal: bool,
+    /// The losses of replicated writes that the host has found, and the cluster has not recorded yet.
+    pub pending_losses: Vec<LostData>,
 }
 
 /// A loss that no operator accepted, and that the host cannot undo automatically.

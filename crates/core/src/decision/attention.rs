@@ -78,6 +78,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     waits.extend(revoked_release_waits(state, view));
     waits.extend(disputed_release_waits(state));
     waits.extend(mixed_versions_wait(state, view));
+    waits.extend(data_advice::pending_waits(view));
     waits.extend(failed_rollback_wait(state, view));
     waits.extend(new_release_wait(state, view));
     waits.extend(settings_wait(state, view));

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | Data is *missing*: a copy still has it | The host's health sample | A restore, or an accepted loss |
 //! | Data is *lost*: no operator accepted that | The node's row | `node acknowledge-loss` |
+//! | A loss is *pending* | The host's health sample | The host's report, which makes it lost |
 //! | A host refused a rollback | The host's health sample | A rollback with the flags that it needs |
 //!
 //! A *slot* is a node's share of the limit on how many nodes may be out of service at once.
@@ -11,6 +12,7 @@
 use std::collections::BTreeSet;
 
 use super::wait::{Help, Wait, WaitKind};
+use super::wait_reasons::{DATA_LOSS_PENDING, DATA_LOST};
 use super::{degraded, paused};
 use crate::base::ids::NodeName;
 use crate::base::text::format_names;
@@ -29,8 +31,6 @@ use crate::state_machine::state::State;
 
 /// The code of the wait for a node that is out of rotation because it lacks data.
 const DATA_MISSING: &str = "data_missing";
-/// The code of the wait for a loss that no operator has acknowledged.
-const DATA_LOST: &str = "data_lost";
 
 /// Puts the waits for missing and lost data before all others. No plan or other wait hides them.
 pub(super) fn add_waits(state: &State, view: &ClusterView, waits: &mut Vec<Wait>) {
@@ -44,6 +44,19 @@ pub(super) fn add_waits(state: &State, view: &ClusterView, waits: &mut Vec<Wait>
     });
     let lost = nodes().filter_map(lost_wait);
     waits.splice(0..0, missing.into_iter().chain(lost));
+}
+
+/// Describes the losses that the hosts have not reported yet, so no operator can acknowledge them.
+pub(super) fn pending_waits(view: &ClusterView) -> impl Iterator<Item = Wait> {
+    view.hosts.keys().filter_map(|name| {
+        let losses = &sample(view, name)?.remarks.data.pending_losses;
+        let losses: Vec<String> = losses.iter().map(ToString::to_string).collect();
+        (!losses.is_empty()).then(|| {
+            let detail = format!("{name} may have lost data: {}", losses.join("; "));
+            Wait::transient(DATA_LOSS_PENDING, name, detail)
+                .then("the loss is recorded once the plan has ended, paused or begun its rollback")
+        })
+    })
 }
 
 /// Describes the node's unacknowledged losses, if it has any.

@@ -31,6 +31,10 @@ use crate::state_machine::commands::release::roll_back_revoked::RollbackTiming;
 
 /// The code of the wait for a healthy node that is not in rotation yet.
 pub const OUT_OF_ROTATION: &str = "out_of_balancer";
+/// The code of the wait for a loss that no operator has acknowledged.
+pub const DATA_LOST: &str = "data_lost";
+/// The code of the wait for a loss that a host has found, and the cluster has not recorded yet.
+pub const DATA_LOSS_PENDING: &str = "data_loss_pending";
 /// The code of the wait that reports why the last rollback failed.
 pub const ROLLBACK_FAILED: &str = "rollback_failed";
 

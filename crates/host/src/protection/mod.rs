@@ -31,11 +31,13 @@ use aegis_updates_core::data::copy::CopyId;
 use aegis_updates_core::data::host::DataHost;
 use aegis_updates_core::data::procedure::{self, Prepared, Purpose};
 use aegis_updates_core::data::reasons::Hold;
-use aegis_updates_core::data::status::DataStatus;
+use aegis_updates_core::data::status::{DataStatus, LostData};
 use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_core::fleet::observation::{Notice, Report};
 use aegis_updates_core::host_machine::{
-    DataCopy, DataEffect, DataOutcome, DataTask, Failure, FailureKind, Protection,
+    DataCopy, DataEffect, DataOutcome, DataTask, Failure, FailureKind, Ledger, Protection,
 };
+use aegis_updates_core::plans::data_policy::REPLICATED_WRITES;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -82,6 +84,8 @@ pub struct Memory {
     lock: Mutex<()>,
     pub(crate) digests: Arc<DigestCache>,
     standby: Mutex<standby::Cache>,
+    /// The standby's unreported losses, readable without its lock.
+    pending_losses: watch::Sender<Vec<LostData>>,
     /// How long the latest health probe waited, if it got no response.
     unanswered_ms: watch::Sender<Option<u64>>,
     /// When the next copy expires. `None` until the state has been read.
@@ -172,7 +176,24 @@ impl Protector {
     }
 
     pub fn status(&self) -> DataStatus {
-        self.memory.status.borrow().clone()
+        DataStatus {
+            pending_losses: self.memory.pending_losses.borrow().clone(),
+            ..self.memory.status.borrow().clone()
+        }
+    }
+
+    /// Like `status`, with the losses of replicated writes that the ledger has yet to deliver.
+    pub fn status_with(&self, ledger: &Ledger) -> DataStatus {
+        let mut status = self.status();
+        for observation in &ledger.outbox {
+            if let Report::Noticed(Notice::DataLost(loss)) = &observation.report
+                && loss.model == REPLICATED_WRITES
+                && !status.pending_losses.contains(loss)
+            {
+                status.pending_losses.push(loss.clone());
+            }
+        }
+        status
     }
 
     /// Whether this binary must be installed without execute permission (the start lock), because

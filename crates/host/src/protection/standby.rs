@@ -334,6 +334,13 @@ impl Standby<'_> {
     }
 }
 
+impl Drop for Standby<'_> {
+    fn drop(&mut self) {
+        let published = &self.protector.memory.pending_losses;
+        published.send_replace(self.unreported.clone());
+    }
+}
+
 impl Deref for Standby<'_> {
     type Target = Record;
 

@@ -10,6 +10,7 @@ use crate::base::digest::Digest;
 use crate::base::failure::Class;
 use crate::base::ids::PlanId;
 use crate::base::version::Cluster;
+use crate::data::replication::Note;
 use crate::data::status::{LossCause, LostData};
 use crate::decision::attention::explain;
 use crate::decision::wait::{Wait, WaitKind};
@@ -152,6 +153,18 @@ fn loss_needs_an_operator_beside_a_plan_and_other_waits() {
     fixture.set_unreachable(2, 60_000);
     assert_eq!(wait(&fixture, "data_lost"), lost);
     wait(&fixture, "daemon_silent");
+}
+
+#[test]
+fn pending_loss_is_shown_without_advice_to_acknowledge_it() {
+    for status in [Status::InProgress, Status::Completed] {
+        let mut fixture = cluster(3, status);
+        let losses = &mut sample(&mut fixture, 2).remarks.data.pending_losses;
+        losses.extend(Note::Down.loss(false));
+        let pending = wait(&fixture, "data_loss_pending");
+        assert!(pending.detail.starts_with("n2 may have lost data"));
+        assert_eq!((pending.kind, pending.help), (WaitKind::Passing, vec![]));
+    }
 }
 
 #[test]

@@ -58,6 +58,7 @@ pub struct RunningEffect {
 
 /// A message from a host to the leader.
 #[derive(Debug, Clone)]
+#[expect(clippy::large_enum_variant, reason = "most messages are samples")]
 pub enum Message {
     Report(Observation),
     /// A permit request. The `Arrival` is set while the leader delays the request until other
