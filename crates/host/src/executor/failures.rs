@@ -44,10 +44,8 @@ pub(crate) fn process_failure(error: process::Error) -> Failure {
         | process::Error::StartFailed { .. } => FailureKind::Transient,
     };
     Failure {
-        is_own: matches!(
-            error,
-            process::Error::Io(_) | process::Error::NoSupervisor { .. }
-        ),
+        // Every other error concerns the old process, the process manager or the host (R14).
+        is_own: !matches!(error, process::Error::StartFailed { .. }),
         ..Failure::new(kind, with_source(&error))
     }
 }
@@ -68,5 +66,24 @@ fn with_source(error: &(dyn std::error::Error + 'static)) -> String {
     match error.source() {
         Some(source) => format!("{error}: {source}"),
         None => error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_start_blames_the_release_and_a_manager_error_does_not() {
+        let why = String::new;
+        let manager = "PM2".to_owned();
+        assert!(
+            process_failure(process::Error::Manager {
+                manager,
+                why: why()
+            })
+            .is_own
+        );
+        assert!(!process_failure(process::Error::StartFailed { why: why() }).is_own);
     }
 }

@@ -97,10 +97,12 @@ impl Executor {
         fail_point("start.after");
         if running.digest != *digest {
             let (actual, expected) = (running.digest.short(), digest.short());
-            return Err(Failure::new(
-                FailureKind::Permanent,
-                format!("the database started with binary {actual} instead of {expected}"),
-            ));
+            let detail = format!("the database started with binary {actual} instead of {expected}");
+            // The release did not run, so it is not to blame.
+            return Err(Failure {
+                is_own: true,
+                ..Failure::new(FailureKind::Permanent, detail)
+            });
         }
         let time_left = time_limit
             .as_duration()

@@ -73,9 +73,13 @@ impl ServiceBackend for CommandBackend {
 
     fn start(&self, _state: ServiceState) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
+            // Unlike a request to systemd or PM2, an init script fails if the database crashes.
             run(&self.name(), Self::build_command(&self.start))
                 .await
                 .map(drop)
+                .map_err(|error| Error::StartFailed {
+                    why: error.to_string(),
+                })
         })
     }
 
@@ -123,5 +127,13 @@ mod tests {
             command("false").query_status(&install).await.unwrap().state,
             ServiceState::Failed
         );
+    }
+
+    #[tokio::test]
+    async fn failed_start_command_is_a_failed_start() {
+        let mut backend = command("true");
+        backend.start = vec!["false".to_owned()];
+        let error = backend.start(ServiceState::Stopped).await.unwrap_err();
+        assert!(matches!(error, Error::StartFailed { .. }), "{error}");
     }
 }
