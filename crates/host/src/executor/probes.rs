@@ -177,6 +177,8 @@ impl Executor {
             healthy,
             drained,
         } = probe.database.clone();
+        // A loss moves from the protector to the ledger, so both are read before the first wait.
+        let data = self.protector.as_ref().map(|it| it.status_with(ledger));
         // The leader counts the nodes that serve clients. A database that reports healthy counts
         // even if its process was not found.
         let error_while_healthy = probe
@@ -204,8 +206,13 @@ impl Executor {
             remarks: Remarks {
                 unhealthy_reason: probe.process_error.clone().or_else(|| {
                     let detail = probe.detail.as_ref()?;
-                    let cause = probe.manager.failure.as_ref();
-                    Some(cause.map_or(detail.clone(), |cause| format!("{detail}; {cause}")))
+                    let mut parts = vec![detail.clone()];
+                    parts.extend(probe.manager.failure.clone());
+                    // During a step or a start lock, the daemon starts the database itself.
+                    if ledger.step().is_none() && detail != LOCKED_DETAIL {
+                        parts.extend(self.process.start_advice());
+                    }
+                    Some(parts.join("; "))
                 }),
                 manager: Some(probe.manager.name.clone()).filter(|name| !name.is_empty()),
                 pending_changes: probe.manager.pending_changes.clone(),
@@ -225,11 +232,7 @@ impl Executor {
                 rehearsal: self.protector.as_ref().and_then(Protector::last_rehearsal),
                 rehearsing: self.protector.is_some() && ledger.is_rehearsing(),
                 daemon_version: Some(env!("CARGO_PKG_VERSION").to_owned()),
-                data: self
-                    .protector
-                    .as_ref()
-                    .map(Protector::status)
-                    .unwrap_or_default(),
+                data: data.unwrap_or_default(),
             },
         }
     }

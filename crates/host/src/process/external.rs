@@ -318,7 +318,7 @@ impl ExternalManager {
             .record(&*self.backend, Some(identity))
             .await?;
         self.record_stop(identity).await?;
-        match status.auto_restart {
+        let result = match status.auto_restart {
             _ if stays_down => self.backend.stop().await,
             true => identity
                 .signal(self.stop_method.signal.to_signal())
@@ -328,13 +328,20 @@ impl ExternalManager {
                 Err(_) if !identity.is_running() => Ok(()),
                 result => result,
             },
+        };
+        if result.is_err() {
+            // With the record in place, no later plan would ask this process to stop.
+            let path = self.stop_record_path.clone();
+            let removed = files::run_blocking(move || files::remove_durably(&path));
+            removed.await.map_err(Error::Io)?;
         }
+        result
     }
 
     /// Waits for a new database process, and requests a start if the manager does not start one.
     /// The caller has to apply a timeout.
     async fn wait_for_start(&self) -> Result<ProcessIdentity, Error> {
-        let (mut start_requested, started_at) = (false, Instant::now());
+        let (mut start_requested, mut awaiting_since) = (false, None);
         let stopped_process = self.last_stopped().await;
         loop {
             match self.find().await? {
@@ -342,6 +349,8 @@ impl ExternalManager {
                 // The old process is still shutting down.
                 Some(_) => {}
                 None => {
+                    // A query can take seconds, so its result may be as old as its start.
+                    let queried_at = Instant::now();
                     let ServiceStatus {
                         state,
                         restart_delay,
@@ -349,7 +358,10 @@ impl ExternalManager {
                     } = self.refresh_status().await?;
                     let expects_auto_restart = state == ServiceState::AwaitingRestart
                         && restart_delay <= SHORT_RESTART_DELAY
-                        && started_at.elapsed() < restart_delay + AUTO_RESTART_TIMEOUT;
+                        && queried_at
+                            < *awaiting_since.get_or_insert_with(Instant::now)
+                                + restart_delay
+                                + AUTO_RESTART_TIMEOUT;
                     if state != ServiceState::Up && !expects_auto_restart {
                         if start_requested && state == ServiceState::Failed {
                             let why =
@@ -488,15 +500,15 @@ impl ProcessManager for ExternalManager {
         Box::pin(async move {
             let status = self.cache().status.clone()?.1;
             let log = self.log_tail(FAILURE_LOG_LINES).await.unwrap_or_default();
-            let is_left_down = matches!(status.state, ServiceState::Failed | ServiceState::Stopped);
-            let advice = self.backend.start_command().filter(|_| is_left_down);
-            let advice = advice.map(|command| format!("to start it, run `{command}` on its host"));
-            let parts: Vec<String> = format_failure(status.last_exit, &log)
-                .into_iter()
-                .chain(advice)
-                .collect();
-            (!parts.is_empty()).then(|| parts.join("; "))
+            format_failure(status.last_exit, &log)
         })
+    }
+
+    fn start_advice(&self) -> Option<String> {
+        let state = self.cache().status.as_ref()?.1.state;
+        let is_left_down = matches!(state, ServiceState::Failed | ServiceState::Stopped);
+        let command = self.backend.start_command().filter(|_| is_left_down)?;
+        Some(format!("to start it, run `{command}` on its host"))
     }
 
     fn restarts_after_crash(&self) -> bool {
@@ -590,9 +602,23 @@ mod tests {
         assert!(error.to_string().contains("hook stop failed"), "{error}");
     }
 
-    struct StoppedService;
+    /// A service without a process, whose manager rejects every stop.
+    struct FakeService {
+        /// The results of the next queries. The last one repeats.
+        states: Mutex<Vec<ServiceState>>,
+        query_time: Duration,
+    }
 
-    impl ServiceBackend for StoppedService {
+    impl FakeService {
+        fn stopped() -> Self {
+            Self {
+                states: vec![ServiceState::Stopped].into(),
+                query_time: Duration::ZERO,
+            }
+        }
+    }
+
+    impl ServiceBackend for FakeService {
         fn name(&self) -> String {
             "old".to_owned()
         }
@@ -605,9 +631,15 @@ mod tests {
             &'a self,
             _: &'a Install,
         ) -> BoxFuture<'a, Result<ServiceStatus, Error>> {
-            Box::pin(std::future::ready(Ok(ServiceStatus {
+            let mut states = self.states.lock().unwrap();
+            let state = if states.len() > 1 {
+                states.remove(0)
+            } else {
+                states[0]
+            };
+            let status = ServiceStatus {
                 pid: None,
-                state: ServiceState::Stopped,
+                state,
                 auto_restart: true,
                 restart_delay: Duration::ZERO,
                 launch_inputs: LaunchInputs::default(),
@@ -615,7 +647,11 @@ mod tests {
                 drift: None,
                 stop_blocker: None,
                 restart_count: 0,
-            })))
+            };
+            Box::pin(async move {
+                sleep(self.query_time).await;
+                Ok(status)
+            })
         }
 
         fn start(&self, _: ServiceState) -> BoxFuture<'_, Result<(), Error>> {
@@ -627,7 +663,8 @@ mod tests {
         }
 
         fn stop(&self) -> BoxFuture<'_, Result<(), Error>> {
-            Box::pin(async { Ok(()) })
+            let (manager, why) = (self.name(), "rejected".to_owned());
+            Box::pin(async { Err(Error::Manager { manager, why }) })
         }
 
         fn status_cache_ttl(&self) -> Duration {
@@ -645,7 +682,7 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let directory = tempfile::tempdir().unwrap();
         let manager = ExternalManager::new(
-            StoppedService,
+            FakeService::stopped(),
             std::env::current_exe().unwrap(),
             directory.path(),
         )
@@ -656,6 +693,43 @@ mod tests {
             "{error}"
         );
         assert!(!manager.manager_status().await.stopped_by_operator);
+        assert_eq!(manager.start_advice(), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_query_does_not_cause_a_second_restart() {
+        use ServiceState::{AwaitingRestart, Up};
+        let directory = tempfile::tempdir().unwrap();
+        let service = FakeService {
+            states: vec![AwaitingRestart, AwaitingRestart, Up].into(),
+            query_time: AUTO_RESTART_TIMEOUT,
+        };
+        let manager = ExternalManager::new(service, directory.path().join("db"), directory.path());
+        // The service panics on a start request.
+        timeout(COMMAND_TIMEOUT, manager.wait_for_start())
+            .await
+            .unwrap_err();
+    }
+
+    #[tokio::test]
+    async fn rejected_stop_is_requested_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path();
+        let manager = ExternalManager::new(FakeService::stopped(), path.join("db"), path);
+        let process = ProcessIdentity::from_pid(std::process::id()).unwrap();
+        for _ in 0..2 {
+            let error = manager.request_stop(process, true).await.unwrap_err();
+            assert_eq!(error.to_string(), "old: rejected");
+        }
+    }
+
+    #[tokio::test]
+    async fn start_advice_is_not_part_of_the_recorded_failure() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path();
+        let manager = ExternalManager::new(FakeService::stopped(), path.join("db"), path);
+        manager.refresh_status().await.unwrap();
         assert_eq!(manager.describe_failure().await, None);
+        assert!(manager.start_advice().unwrap().contains("`start old`"));
     }
 }

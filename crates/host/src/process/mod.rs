@@ -110,6 +110,12 @@ pub trait ProcessManager: Send + Sync + 'static {
     /// Describes why the database is down, with its exit status and last log lines if known.
     fn describe_failure(&self) -> BoxFuture<'_, Option<String>>;
 
+    /// Tells an operator how to start the database, if the manager has left it down. This is not
+    /// part of `describe_failure`, whose text stays in a plan after the database has recovered.
+    fn start_advice(&self) -> Option<String> {
+        None
+    }
+
     /// Discards cached status, so that the next decision is based on a fresh query.
     fn invalidate_cache(&self) {}
 }

@@ -188,10 +188,14 @@ impl ProcessEntry {
             exit_code,
             restart_time,
         } = self.pm2_env;
+        let pid = self.pid.filter(|pid| *pid != 0);
         let state = match status.as_str() {
             "waiting restart" => ServiceState::AwaitingRestart,
             // PM2 reports this indefinitely after it failed to execute the binary.
-            "online" if self.pid.is_none() => ServiceState::AwaitingRestart,
+            "online" if self.pid.is_none() => ServiceState::Failed,
+            // PM2 also reports "stopped" between an exit and an immediate restart. It clears the
+            // PID only if the process stays down.
+            "stopped" if pid.is_some() => ServiceState::AwaitingRestart,
             "stopped" => ServiceState::Stopped,
             "errored" => ServiceState::Failed,
             _ => ServiceState::Up,
@@ -218,7 +222,7 @@ impl ProcessEntry {
             _ => None,
         };
         ServiceStatus {
-            pid: self.pid.filter(|pid| *pid != 0),
+            pid,
             state,
             auto_restart: autorestart,
             restart_delay: Duration::from_millis(
@@ -323,7 +327,8 @@ impl ServiceBackend for Pm2 {
     fn start(&self, state: ServiceState) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             // Only `pm2 stop` cancels a delayed restart. Until then, `pm2 restart` is rejected.
-            if state == ServiceState::AwaitingRestart {
+            // After a failed execution, the stop keeps PM2 from counting another restart.
+            if state != ServiceState::Stopped {
                 self.stop().await?;
             }
             self.restart().await
@@ -388,10 +393,6 @@ mod tests {
         );
         assert_eq!(online_status, expected);
         assert_eq!(
-            status_of("\"status\":\"stopped\"").state,
-            ServiceState::Stopped
-        );
-        assert_eq!(
             status_of("\"status\":\"waiting restart\"").state,
             ServiceState::AwaitingRestart
         );
@@ -427,6 +428,20 @@ mod tests {
             assert_eq!(pm2.has_accepted(verb, &list("stopped")), verb == "stop");
             assert!(!pm2.has_accepted(verb, &list("online")));
             assert!(!pm2.has_accepted(verb, ""));
+        }
+    }
+
+    #[test]
+    fn pid_shows_whether_a_restart_is_pending() {
+        let pm2 = Pm2::new("db".to_owned(), PathBuf::from("/srv/.pm2"));
+        for (status, pid, state) in [
+            ("stopped", "7", ServiceState::AwaitingRestart),
+            ("stopped", "0", ServiceState::Stopped),
+            ("online", "null", ServiceState::Failed),
+        ] {
+            let list =
+                format!(r#"[{{"name":"db","pid":{pid},"pm2_env":{{"status":"{status}"}}}}]"#);
+            assert_eq!(pm2.parse_process_list(&list).unwrap().state, state);
         }
     }
 }
