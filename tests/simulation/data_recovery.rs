@@ -232,3 +232,11 @@ fn advice_allows_a_downgrade_of_nodes_that_are_down() {
         world.oracle.violation()
     );
 }
+
+/// In this seed, a plan is rolled back after it has drained a node that lacks data, and before the restart.
+#[test]
+fn rollback_does_not_wait_for_a_node_with_missing_data() {
+    let world = simulate(5_437, false);
+    let oracle = &world.oracle;
+    assert!(!oracle.has_violation(), "{:?}", oracle.violation());
+}

@@ -232,3 +232,89 @@ fn old_unreadable_file_is_no_damage_on_a_host_without_a_login_or_a_fence() {
         },
     );
 }
+
+#[test]
+fn running_delete_is_a_possible_loss_in_an_irreversible_update() {
+    for (release, running_delete) in [("good", Some("keys")), ("bad", None)] {
+        with_host(DataConfig::default(), |host| {
+            host.host.data.running_delete = running_delete;
+            let mut task = update_to(release);
+            task.is_irreversible = true;
+            restart(host, &task);
+            match (release, verify(host).as_deref()) {
+                ("good", Ok([Finding::Lost(_)])) | ("bad", Err(Hold::Missing(_))) => {}
+                other => panic!("{other:?}"),
+            }
+        });
+    }
+}
+
+/// Runs `test` after an update whose rollback would lose a document.
+fn with_lossy_rollback(test: impl FnOnce(&mut ModelHost<'_>, &DataTask)) {
+    let config = DataConfig {
+        can_convert: false,
+        ..with_new_format()
+    };
+    with_host(config, |host| {
+        let rollback = requested_rollback(running(host));
+        host.host.data.add_unreadable_file(STRAY_FILE);
+        run(host, &update_to("new"));
+        put(host, "documents", 99);
+        test(host, &rollback);
+    });
+}
+
+#[test]
+fn refused_rollback_names_what_the_old_binary_cannot_read() {
+    with_lossy_rollback(|host, rollback| {
+        let text = host.rehearse(rollback).unwrap_err().to_string();
+        assert!(text.contains("old binary cannot read documents)"), "{text}");
+    });
+}
+
+#[test]
+fn skipping_is_advised_only_if_the_first_trial_fails() {
+    let mut was_advised = false;
+    for operations in 0..40 {
+        with_lossy_rollback(|host, rollback| {
+            host.host.data.operations_left = Some(operations);
+            let hold = host.rehearse(rollback).unwrap_err();
+            if hold.to_string().contains("--skip-rehearsal") {
+                assert!(!host.host.data.step.has_run_trial, "{hold}");
+                was_advised = true;
+            }
+        });
+    }
+    assert!(was_advised);
+}
+
+/// Audits many rehearsals of a good release on a node that serves clients.
+fn rehearse_under_load(quirk: Quirk, prepare: fn(&mut ModelHost<'_>)) {
+    let config = DataConfig {
+        quirks: vec![quirk],
+        ..DataConfig::default()
+    };
+    with_host(config, |host| {
+        host.host.ready = true;
+        prepare(host);
+        let data = host.host.data.clone();
+        for _ in 0..2_000 {
+            host.host.data = data.clone();
+            let result = host.rehearse(&update_to("good"));
+            let violations = &host.host.data.promises.violations;
+            assert!(violations.is_empty(), "{violations:?}: {result:?}");
+        }
+    });
+}
+
+#[test]
+fn points_that_expire_in_several_trials_are_no_loss() {
+    rehearse_under_load(Quirk::ExpiringRecords, |it| it.host.data.add_point());
+}
+
+#[test]
+fn record_that_replaces_another_after_a_save_is_no_loss() {
+    rehearse_under_load(Quirk::UnsavedRecords, |it| {
+        it.host.data.unsaved = Some(Unsaved::UntilNextSave)
+    });
+}

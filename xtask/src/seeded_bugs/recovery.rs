@@ -94,8 +94,8 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     patch(
         "save-not-awaited",
         "crates/core/src/data/unsaved.rs",
-        "_ if held.models.is_empty() => {}",
-        "_ if held.models.is_empty() || PLANTED => {}",
+        "after_save.len() < saves",
+        "after_save.len() < saves && !PLANTED",
     ),
     // R10: a file that was unreadable before the roll blocks the conversion.
     patch(

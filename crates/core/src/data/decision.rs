@@ -67,6 +67,16 @@ impl Restore {
 
 /// Returns the permission to start, a fact that is still needed, or the reason to refuse.
 pub fn decide(facts: &Facts) -> Result<Start, Stop> {
+    match choose_start(facts) {
+        // This refusal would advise skipping the check that has just seen a loss (R11).
+        Err(Stop::Hold(Hold::NotRehearsed(why))) if facts.has_seen_shortfall() => {
+            Err(Hold::Failed(why).into())
+        }
+        result => result,
+    }
+}
+
+fn choose_start(facts: &Facts) -> Result<Start, Stop> {
     let mut start = Start::default();
     if let Situation::Fenced { copy, .. } = &facts.situation {
         start.restores.push(Restore::everything(copy));
@@ -308,7 +318,7 @@ fn restore_unreadable(
         evidence.target.map_err(does_not_start)?;
         return Ok(unrestorable);
     };
-    let cost = evidence::cost_of_restore(facts, copy, &models)?;
+    let cost = evidence::cost_of_restore(facts, copy, &models, evidence.target.ok())?;
     start.restores.push(Restore {
         copy: copy.clone(),
         models: Some(models),
@@ -397,8 +407,9 @@ fn accepted_restorable(facts: &Facts) -> BTreeSet<String> {
 }
 
 fn uncounted_changes(models: &BTreeSet<String>) -> Vec<Loss> {
-    let (now, copy) = (None, None);
-    let loss = |model: &String| Loss::new(model, Amount::Changes { now, copy });
+    let (now, copy, unread) = (None, None, Vec::new());
+    let amount = Amount::Changes { now, copy, unread };
+    let loss = |model: &String| Loss::new(model, amount.clone());
     models.iter().map(loss).collect()
 }
 

@@ -238,20 +238,32 @@ fn compare(facts: &Facts, control: &Reading, target: &Reading) -> Result<Vec<Los
     let mut losses = Vec::new();
     for loss in control.losses(target) {
         // Records can expire between the two steps. If so, the writer no longer reads them either.
+        // Clients may have written new ones since, so the target gets newer files too.
         if loss.all_items(|model, item| control.may_expire(model, item))
-            && let Ok(later) = facts.confirming_trial(&[facts.writer], &loss.model)?.step(0)
-// Clients may have written new ones since, so the target gets newer files too.
-&& let Ok(again) = facts.confirming_trial(&[facts.task.target], &loss.model)?.step(0)
+            && let Ok(later) = facts
+                .confirming_trial(&[facts.writer], &loss.model)?
+                .step(0)
+            && let Ok(again) = facts
+                .confirming_trial(&[facts.task.target], &loss.model)?
+                .step(0)
         {
-            let mut unexpired = later.clone();
-            unexpired
-                .retain(|model, item, _| control.count(model, item) > target.count(model, item));
-            losses.extend(unexpired.loss(&loss.model, again));
+            losses.extend(unexpired([control, target], later).loss(&loss.model, again));
         } else {
             losses.push(loss);
         }
     }
     Ok(merge(losses, control.changed_values(target)))
+}
+
+/// Returns the items of `later` that shrank between two earlier readings, unless they have lost their
+/// oldest record since. Expiry then explains the lower count, even if it repeats.
+fn unexpired([first, second]: [&Reading; 2], later: &Reading) -> Reading {
+    let mut part = later.clone();
+    part.retain(|model, item, _| {
+        let [then, now] = [first, later].map(|it| it.oldest.get(model)?.get(item));
+        first.count(model, item) > second.count(model, item) && now <= then
+    });
+    part
 }
 
 /// Returns what a rollback would convert or lose, and how long its restart took.
@@ -269,9 +281,9 @@ fn forecast(
         if loss.all_items(|model, item| new.may_expire(model, item))
             && let again =
                 facts.confirming_trial(&[facts.task.target, facts.writer], &loss.model)?
-            && let (Ok(new), Ok(old)) = (again.step(0), again.step(1))
+            && let (Ok(later), Ok(old_again)) = (again.step(0), again.step(1))
         {
-            losses.extend(new.loss(&loss.model, old));
+            losses.extend(unexpired([new, old], later).loss(&loss.model, old_again));
         } else {
             losses.push(loss);
         }
@@ -345,11 +357,12 @@ pub(super) struct RestoreCost<'a> {
 }
 
 /// Compares the content of `models` in the files with that in `copy`. The same binary hashes both,
-/// so the file format does not matter.
+/// so the file format does not matter. `target` is what the target reads from the files.
 pub(super) fn cost_of_restore<'a>(
     facts: &'a Facts,
     copy: &CopyId,
     models: &BTreeSet<String>,
+    target: Option<&Reading>,
 ) -> Result<RestoreCost<'a>, Stop> {
     let hashing = |files: &Files, binaries| {
         facts.trial(Trial {
@@ -385,7 +398,15 @@ pub(super) fn cost_of_restore<'a>(
     let loss = |model: &String| {
         let now = facts.counted().or(current).and_then(|now| now.total(model));
         let copy = restored.total(model);
-        Loss::new(model, Amount::Changes { now, copy })
+        let [unread, known] = [target, Some(restored)].map(|it| it?.unread_files.get(model));
+        let is_new = |file: &&String| known.is_none_or(|known| !known.contains(*file));
+        let unread = unread
+            .into_iter()
+            .flatten()
+            .filter(is_new)
+            .cloned()
+            .collect();
+        Loss::new(model, Amount::Changes { now, copy, unread })
     };
     // Restoring identical files does not make the target read more of them.
     let reader = current.or(facts.counted());

@@ -127,7 +127,7 @@ pub enum Question {
     Changes(CopyId),
     /// What does the live database hold by now?
     Recount,
-    /// What does it hold once it has saved again? The answer replaces all earlier ones.
+    /// What does it hold once it has saved again? This discards the answers to all other questions.
     AfterSave,
     /// What does the writer export of this model?
     Convert(String),
@@ -139,7 +139,8 @@ pub struct Answers {
     pub changes: BTreeMap<CopyId, BTreeSet<String>>,
     pub conversions: BTreeMap<String, Result<Converted, Unknown>>,
     pub recount: Option<Result<Reading, Unknown>>,
-    pub after_save: Option<Result<Reading, Unknown>>,
+    /// One reading for each save that was awaited.
+    pub after_save: Vec<Result<Reading, Unknown>>,
 }
 
 /// Why the decision is not a start.
@@ -194,7 +195,7 @@ impl Facts {
         match self.answers.trials.get(&trial) {
             Some(Ok(outcome)) => Ok(outcome),
             // An earlier trial has shown a shortfall, so the refusal must not advise skipping trials.
-            Some(Err(why)) if self.answers.after_save.is_some() => {
+            Some(Err(why)) if !self.answers.after_save.is_empty() => {
                 Err(Hold::Failed(why.clone()).into())
             }
             Some(Err(why)) => Err(Hold::NotRehearsed(why.clone()).into()),
@@ -218,6 +219,27 @@ impl Facts {
             Err(Stop::Hold(Hold::NotRehearsed(why))) => Err(Hold::Failed(why).into()),
             result => result,
         }
+    }
+
+    /// Whether a trial of the current files has read too little of a stored model, without consent.
+    pub(super) fn has_seen_shortfall(&self) -> bool {
+        let trials = self.answers.trials.iter();
+        let trials = trials.filter(|(trial, _)| trial.files == self.files());
+        trials.flat_map(|(_, outcome)| outcome).any(|outcome| {
+            let shortfall = |reading: &Reading| {
+                let mut losses =
+                    reading.damage_since(self.earlier.as_ref().unwrap_or(&Reading::default()));
+                let before = self.counted().or(outcome.step(0).ok());
+                losses.extend(before.into_iter().flat_map(|it| it.losses(reading)));
+                losses
+            };
+            let mut losses = outcome.steps.iter().flatten().flat_map(shortfall);
+            losses.any(|Loss { model, .. }| {
+                !(outcome.torn.contains(&model)
+                    || self.layout.in_memory.contains(&model)
+                    || self.task.policy.accepts(&model))
+            })
+        })
     }
 
     /// Returns the models whose files may differ from those in `copy`.

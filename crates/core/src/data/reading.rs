@@ -33,6 +33,8 @@ pub struct Reading {
     pub changing: BTreeSet<(String, String)>,
     /// The items of approximate models of which at most half expires within the next hours.
     pub lasting: BTreeSet<(String, String)>,
+    /// By model and item, the timestamp of the record that expires first, if that is known.
+    pub oldest: BTreeMap<String, BTreeMap<String, u64>>,
     /// A request was still running when clients were shut out, and may take effect after this count.
     pub has_running_request: bool,
     /// How the binary ran, if this reading comes from a trial.
@@ -84,7 +86,13 @@ pub enum Amount {
     /// The binary reads other IDs or values from these tables or collections.
     Values(Vec<String>),
     /// Whatever changed after a copy was made. The figures are record counts, if known.
-    Changes { now: Option<u64>, copy: Option<u64> },
+    Changes {
+        now: Option<u64>,
+        copy: Option<u64>,
+        /// The files that make the restore necessary, because the target reads nothing from them.
+        #[serde(default)]
+        unread: Vec<String>,
+    },
     /// Whatever changed after the copy that an operator chose.
     ChangesSince(CopyId),
     /// The records that the process has failed to write to its files.
@@ -344,14 +352,23 @@ impl fmt::Display for Loss {
             }
             Amount::Values(items) => write!(f, "{model}: values differ in {}", format_names(items)),
             Amount::Files(files) => write!(f, "{model}: all in {}", format_names(files)),
-            Amount::Changes {
-                now: Some(now),
-                copy: Some(copy),
-            } => write!(
-                f,
-                "changes to {model} since the roll, with {now} records now and {copy} in the copy"
-            ),
-            Amount::Changes { .. } => write!(f, "any changes to {model} since the roll"),
+            Amount::Changes { now, copy, unread } => {
+                match now.zip(*copy) {
+                    Some((now, copy)) => write!(
+                        f,
+                        "changes to {model} since the roll, with {now} records now and {copy} in the copy"
+                    )?,
+                    None => write!(f, "any changes to {model} since the roll")?,
+                }
+                if !unread.is_empty() {
+                    write!(
+                        f,
+                        ", because the old binary cannot read {}",
+                        format_names(unread)
+                    )?;
+                }
+                Ok(())
+            }
             Amount::ChangesSince(copy) => write!(f, "any changes to {model} since copy {copy}"),
             Amount::Unsaved => write!(
                 f,

@@ -263,6 +263,11 @@ impl fmt::Display for Hold {
             Self::NotVerified(why) => {
                 write!(f, "the data is not verified after the restart: {why}")
             }
+            Self::Failed(why @ Unknown::Blind { model }) => write!(
+                f,
+                "{why}, so a restart may lose them. Check `database.data_dir`, make the database save its data, \
+                 and try again. To proceed anyway, add --accept-loss {model}"
+            ),
             Self::Failed(why) => write!(f, "the data cannot be protected: {why}"),
         }
     }

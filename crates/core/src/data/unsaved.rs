@@ -7,6 +7,10 @@ use super::reasons::Hold;
 use super::situation::Situation;
 use super::unknown::Unknown;
 
+/// How many saves a rehearsal awaits while clients could explain the shortfall. A record that replaces
+/// a deleted one right after a save leaves the same counts as one that is never saved.
+const SAVES_MAX: usize = 3;
+
 /// Returns the live records that neither trial has found in the files. The first is the target's.
 /// `is_settled` selects the models that need no such check.
 pub(super) fn find(
@@ -51,14 +55,22 @@ fn confirm(facts: &Facts, mut held: Reading, target: &Reading) -> Result<Vec<Los
         });
     };
     keep_steady(&mut held, facts.recount()?);
-    match &facts.answers.after_save {
-        _ if held.models.is_empty() => {}
-        None => return Err(Stop::Ask(Question::AfterSave)),
-        Some(Ok(later)) => keep_steady(&mut held, later),
-        Some(Err(why)) => return Err(Hold::Failed(why.clone()).into()),
+    for later in &facts.answers.after_save {
+        match later {
+            _ if held.models.is_empty() => {}
+            Ok(later) => keep_steady(&mut held, later),
+            Err(why) => return Err(Hold::Failed(why.clone()).into()),
+        }
     }
     if held.models.is_empty() {
         return Ok(Vec::new());
+    }
+    let is_in_files =
+        |loss: &Loss| loss.all_items(|model, item| target.count(model, item).is_some());
+    let is_doubtful = facts.is_rehearsal() && held.losses(target).iter().all(is_in_files);
+    let saves = if is_doubtful { SAVES_MAX } else { 1 };
+    if facts.answers.after_save.len() < saves {
+        return Err(Stop::Ask(Question::AfterSave));
     }
     // The target may have followed the writer in its trial, and the writer's start may drop records.
     let alone = facts.trial(Trial::new(&facts.files(), &[facts.task.target]))?;
@@ -81,7 +93,7 @@ fn confirm(facts: &Facts, mut held: Reading, target: &Reading) -> Result<Vec<Los
 fn check_visible(facts: &Facts, held: &Reading, target: &Reading) -> Result<(), Stop> {
     for Loss { model, .. } in target.damage_since(held) {
         if held.has_records(&model) && facts.recount()?.has_records(&model) {
-            return Err(Hold::NotRehearsed(Unknown::Blind { model }).into());
+            return Err(Hold::Failed(Unknown::Blind { model }).into());
         }
     }
     Ok(())

@@ -38,7 +38,7 @@
 //! `decide` keeps nothing between calls, so a new leader needs no recovery procedure.
 
 use super::wait_reasons::Wait;
-use super::{automatic, ca_rotation, down_hosts, no_return, wait_reasons};
+use super::{automatic, ca_rotation, down_hosts, missing_data, no_return, wait_reasons};
 use crate::base::ids::MemberId;
 use crate::decision::{housekeeping, paused, rollback, rollout};
 use crate::fleet::view::ClusterView;
@@ -112,9 +112,22 @@ pub fn decide(state: &State, view: &ClusterView) -> Decision {
     }
 }
 
+/// Returns the reason to record with a proposal that would otherwise be attributed to an operator.
+pub fn reason_for(state: &State, proposal: &Command) -> Option<&'static str> {
+    let Command::SkipNode(skip) = proposal else {
+        return None;
+    };
+    let node = state.nodes.get(&skip.node)?;
+    node.marked_down
+        .is_none()
+        .then_some(missing_data::SKIP_REASON)
+}
+
 /// Returns the next action for one active plan. Handling a failure takes priority over progress.
 fn for_plan(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
-    if let Some(command) = housekeeping::failure_due(state, view, plan) {
+    if let Some(command) = housekeeping::failure_due(state, view, plan)
+        .or_else(|| missing_data::skip_stranded(state, view, plan))
+    {
         return Decision::propose(command);
     }
     match plan.status {

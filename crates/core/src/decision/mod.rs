@@ -24,6 +24,7 @@ mod group_problems;
 mod group_quorum;
 pub mod handoff;
 pub(crate) mod housekeeping;
+mod missing_data;
 pub(crate) mod mixed_versions;
 mod no_return;
 pub mod order;

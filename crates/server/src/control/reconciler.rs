@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::decision::decide::decide;
+use aegis_updates_core::decision::decide::{decide, reason_for};
 use aegis_updates_core::fleet::view::{ClusterView, Liveness};
 use aegis_updates_core::state_machine::commands::{Command, RecordHandoffFailure};
 use aegis_updates_core::state_machine::refusal::Refusal;
@@ -112,10 +112,10 @@ async fn reconcile_once(replica: &Replica, samples: &SampleStore) -> bool {
 async fn propose(replica: &Replica, term: u64, command: Command) -> bool {
     let command_name = name_of(&command);
     let deadline = Instant::now() + PROPOSAL_TIMEOUT;
-    match replica
-        .propose_in_term(term, replica.member_request(command), deadline)
-        .await
-    {
+    let reason = reason_for(&replica.state(), &command);
+    let mut request = replica.member_request(command);
+    request.reason = reason.map(str::to_owned);
+    match replica.propose_in_term(term, request, deadline).await {
         Ok(commit) => {
             tracing::debug!(%command_name, index = commit.index, "committed a decision");
             return true;

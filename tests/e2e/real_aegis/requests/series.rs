@@ -29,7 +29,13 @@ pub async fn unregistered_and_ageing_metrics_are_counted(node: &mut Node) {
         assert_eq!(before.may_expire(MODEL, metric), may_expire);
     }
     write(node, "ageing", 2).await;
-    assert!(!node.count().await.may_expire(MODEL, "ageing"));
+    let after = node.count().await;
+    assert!(!after.may_expire(MODEL, "ageing"));
+    assert_eq!(
+        after.oldest[MODEL]["ageing"],
+        before.oldest[MODEL]["ageing"]
+    );
+    assert!(after.oldest[MODEL]["ageing"] < after.oldest[MODEL]["unregistered"]);
     assert_eq!(before.changed_values(&node.trial(&[MODEL]).await).len(), 1);
 }
 

@@ -239,6 +239,14 @@ fn expected(
         restored.contains(model) || restored.contains(OTHER_FILES) && !restorable.contains(model)
     };
     let (reading, basis) = match (&restart.origin.reading, &records.last_reading) {
+        // Without a copy, nothing shows whether that request has deleted records.
+        (Some((reading, _)), _)
+            if reading.has_running_request
+                && restart.task.is_irreversible
+                && restart.origin.copy.is_none() =>
+        {
+            (reading, Basis::Drained)
+        }
         (Some((reading, then)), _) => (reading, basis_since(then)),
         (None, Some(reading)) => (reading, Basis::Old),
         (None, None) => return parts,

@@ -35,8 +35,10 @@ pub(super) async fn answer_and_decide(
                 facts.answers.conversions.insert(model, converted);
             }
             Err(Stop::Ask(Question::AfterSave)) => {
+                let mut after_save = std::mem::take(&mut facts.answers.after_save);
+                after_save.push(host.count(Sampling::AfterSave).await);
                 facts.answers = Answers {
-                    after_save: Some(host.count(Sampling::AfterSave).await),
+                    after_save,
                     ..Answers::default()
                 };
             }

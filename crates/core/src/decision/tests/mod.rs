@@ -13,6 +13,7 @@ mod gates;
 mod deadlines;
 mod disk_faults;
 
+mod missing_data;
 mod order;
 
 mod revert;

@@ -22,9 +22,8 @@ pub struct StepFacts {
     pub is_counted: bool,
     /// The step waited for the database's next save.
     pub has_waited: bool,
+    pub has_run_trial: bool,
     pub has_last_trial_failed: bool,
-    /// How many points expired between two counts.
-    pub expiries: usize,
 }
 
 impl ModelHost<'_> {
@@ -100,17 +99,6 @@ impl ModelHost<'_> {
             let (rule, is_real) = match amount {
                 _ if model == CONVERTED_MODEL && can_convert => ("R10", false),
                 Amount::Changes { .. } => continue,
-                // The comparison is repeated once. Counts cannot tell a second expiry from a loss.
-                _ if model == SERIES && data.step.expiries > 1 => continue,
-                // Nor can they tell a lasting record from one that has replaced another since the save.
-                Amount::Records {
-                    is_unsaved: true, ..
-                } if data.step.has_waited
-                    && data.step.written.contains(UNSAVED_MODEL)
-                    && data.unsaved == Some(Unsaved::UntilNextSave) =>
-                {
-                    continue;
-                }
                 Amount::Records {
                     is_unsaved: true, ..
                 } => (
@@ -193,12 +181,11 @@ impl Data {
         );
     }
 
-    /// A forecast of a loss pauses the plan, so one expiry must not cause it.
+    /// A forecast of a loss pauses the plan, so expiry must not cause it.
     fn check_forecast(&mut self, findings: &[Finding]) {
         for finding in findings {
             if let Finding::RollbackWouldLose(losses) = finding {
-                let is_allowed =
-                    self.step.expiries > 1 || losses.iter().all(|it| it.model != SERIES);
+                let is_allowed = losses.iter().all(|it| it.model != SERIES);
                 self.promises
                     .require("R10", is_allowed, "forecasts the loss of", SERIES);
             }

@@ -360,6 +360,7 @@ impl DataHost for ModelHost<'_> {
         let allocated = self.allocate();
         self.host.data.step.has_last_trial_failed = allocated.is_err();
         allocated?;
+        self.host.data.step.has_run_trial = true;
         if !self.config.is_countable {
             return Err(Unknown::NotCountable);
         }

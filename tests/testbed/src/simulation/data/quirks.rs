@@ -117,9 +117,15 @@ impl ModelHost<'_> {
         reading
             .models
             .insert(SERIES.to_owned(), Count::Approximate(items));
+        if let Some((&key, _)) = files
+            .get(SERIES)
+            .and_then(|it| it.rows.range(oldest..).next())
+        {
+            let items = [(SERIES.to_owned(), key)].into();
+            reading.oldest.insert(SERIES.to_owned(), items);
+        }
         if self.random.percent(25) {
             self.host.data.expired_points += 1;
-            self.host.data.step.expiries += points;
         }
     }
 

@@ -47,7 +47,6 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, PlanId};
 use aegis_updates_core::decision::wait_reasons::Wait;
 use aegis_updates_core::host_machine::{EffectOutput, Failure, Input};
-use aegis_updates_core::plans::progress::Status;
 use aegis_updates_core::state_machine::commands::Command;
 use aegis_updates_core::state_machine::persistence;
 use aegis_updates_core::state_machine::submission::Position;
@@ -406,12 +405,6 @@ impl World {
         // A skipped node that is down is the operator's to repair, and the other nodes wait for it.
         let waits_for_skipped_node =
             ended_plan.is_some_and(|plan| convergence::has_unavailable_skipped_node(state, plan));
-        // So is a node that an earlier plan left with missing data. It keeps its slot.
-        let waits_for_missing_data = self.members.iter().any(|member| {
-            let node = ended_plan.and_then(|plan| plan.nodes.get(&member.name));
-            node.is_some_and(|it| it.status == Status::Staged)
-                && member.agent.disk.missing_data.is_some()
-        });
         // The previous release may be bad too. Then no node can safely be taken down.
         let all_stable = self.members.iter().all(|member| {
             let process = member.host.model.running.as_ref();
@@ -420,11 +413,7 @@ impl World {
         let detail = detail.unwrap_or_default();
         if let Err(detail) = convergence::check_rollback_deadline(
             &detail,
-            long_after_faults
-                && all_powered
-                && all_stable
-                && !waits_for_skipped_node
-                && !waits_for_missing_data,
+            long_after_faults && all_powered && all_stable && !waits_for_skipped_node,
         ) {
             self.oracle.record_violation("I11", detail);
         }

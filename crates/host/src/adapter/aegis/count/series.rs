@@ -38,6 +38,8 @@ struct Span {
     count: u64,
     /// The points that are not about to expire.
     recent: u64,
+    /// `u64::MAX` if there are no points.
+    oldest: u64,
     newest: u64,
 }
 
@@ -73,6 +75,10 @@ impl Aegis {
             // Only a drop by more than half is a loss, so that is what expiry would have to explain.
             if span.recent * 2 >= span.count {
                 reading.lasting.insert((model(), name.clone()));
+            }
+            if span.count > 0 {
+                let oldest = reading.oldest.entry(model()).or_default();
+                oldest.insert(name.clone(), span.oldest);
             }
             let is_ahead = span.count > stored.points.get(name).copied().unwrap_or(0)
                 || span.newest > survey.saved_unix_ms() / 1000;
@@ -130,12 +136,14 @@ impl Aegis {
         let empty = Span {
             count: 0,
             recent: 0,
+            oldest: u64::MAX,
             newest: 0,
         };
         let add = move |span: &mut Span, series: Series| {
             for Point { timestamp } in series.points {
                 span.count += 1;
                 span.recent += u64::from(timestamp.saturating_add(WINDOW_SECONDS) > unix_ms / 1000);
+                span.oldest = span.oldest.min(timestamp);
                 span.newest = span.newest.max(timestamp);
             }
         };
