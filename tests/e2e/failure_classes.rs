@@ -119,6 +119,25 @@ async fn full_disk_fails_staging() {
     check(&[(DiskFull, RollbackAll, "disk_full", 10)]).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn ignored_stop_does_not_quarantine_the_release() {
+    let cluster = stage::cluster_with(TIMINGS, &Recipe::faulty("1.0.0", "ignore-term")).await;
+    let published = cluster.publish(&Recipe::healthy("1.1.0"), "1.1.0").await;
+    let (release, url) = published.unwrap();
+    let mut body = scenarios::plan_body(&cluster, &release, &url, RollbackAll);
+    body["strategy"]["deadlines"]["stop"] = json!("1s");
+    let plan = cluster.api.start_plan(&body, "stop").await.unwrap();
+    let (exit, shown) = watch(&cluster, &plan.to_string()).await;
+    let output = run_cli(&cluster, "n3", &["release", "quarantine", "-o", "json"]).await;
+    let quarantine: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(quarantine["releases"], json!([]));
+    assert_eq!(
+        (exit, &shown["failure"]),
+        (11, &json!("apply_failed")),
+        "{shown}"
+    );
+}
+
 /// Starts a cluster in which every `Cause` can be injected by creating or moving a file.
 async fn setup() -> Cluster {
     let mut cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;
