@@ -89,7 +89,7 @@ async fn crash_during_the_soak_loses_nothing_and_unprotected_outage_is_reported(
     aegis.assert_nothing_missing("after the rollback").await;
     let losses = final_losses(&aegis).await;
     assert!(
-        matches!(&losses[..], [loss] if loss.contains(&names[bystander]) && loss.contains("replicated-writes")),
+        matches!(&losses[..], [loss] if loss.contains(&names[bystander]) && loss.contains("replicated write")),
         "{losses:?}"
     );
 }
@@ -129,11 +129,7 @@ async fn rejected_replay_is_reported_by_the_command_and_does_not_fail_the_plan()
     aegis.cluster.start_daemon("n2").unwrap();
 
     let ended = run_cli(&aegis.cluster, "n1", &["watch", "p-1", "-o", "json"]).await;
-    assert_output(
-        &ended,
-        0,
-        &["warning: n2", "lost data: 1 record of replicated-writes"],
-    );
+    assert_output(&ended, 0, &["warning: n2", "lost data: 1 replicated write"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,6 +7,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::plans::data_policy::REPLICATED_WRITES;
+
 /// The open data problems of a node. It is part of each health sample, and is not replicated.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
@@ -53,7 +55,11 @@ pub enum LossCause {
 impl fmt::Display for LostData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let model = &self.model;
+        let is_writes = model == REPLICATED_WRITES;
         let amount = match self.records {
+            Some(1) if is_writes => "1 replicated write".to_owned(),
+            Some(writes) if is_writes => format!("{writes} replicated writes"),
+            None if is_writes => "some replicated writes".to_owned(),
             Some(1) => format!("1 record of {model}"),
             Some(records) => format!("{records} records of {model}"),
             None => format!("an unknown amount of {model}"),
@@ -65,9 +71,7 @@ impl fmt::Display for LostData {
             }
             LossCause::StoreFull => format!("the write store was full and refused {amount}"),
             LossCause::Reordered => format!("{amount} reached the database out of order"),
-            LossCause::Interrupted => {
-                format!("{amount} may not have reached the database during its restart")
-            }
+            LossCause::Interrupted => format!("{amount} may not have been applied"),
         })
     }
 }

@@ -16,10 +16,10 @@ use super::wait_reasons::{DATA_LOSS_PENDING, DATA_LOST};
 use super::{degraded, paused};
 use crate::base::ids::NodeName;
 use crate::base::text::format_names;
-use crate::data::status::{DataStatus, LossCause};
+use crate::data::status::{DataStatus, LossCause, LostData};
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Sample};
-use crate::plans::data_policy::is_model_name;
+use crate::plans::data_policy::{REPLICATED_WRITES, is_model_name};
 use crate::plans::plan::{Direction, Plan, Status};
 use crate::plans::progress;
 use crate::plans::spec::{Binary, Kind};
@@ -31,6 +31,8 @@ use crate::state_machine::state::State;
 
 /// The code of the wait for a node that is out of rotation because it lacks data.
 const DATA_MISSING: &str = "data_missing";
+/// The setting that a host's refusal names if it cannot log in to its database.
+const LOGIN_SETTING: &str = "`database.credentials_file`";
 
 /// Puts the waits for missing and lost data before all others. No plan or other wait hides them.
 pub(super) fn add_waits(state: &State, view: &ClusterView, waits: &mut Vec<Wait>) {
@@ -66,7 +68,14 @@ pub(super) fn lost_wait(node: &Node) -> Option<Wait> {
     }
     let name = &node.name;
     let losses: Vec<String> = node.losses.iter().map(ToString::to_string).collect();
-    let detail = format!("{name} lost data: {}", losses.join("; "));
+    let is_certain =
+        |loss: &LostData| matches!(loss.cause, LossCause::Restart | LossCause::StoreFull);
+    let verb = if node.losses.iter().any(is_certain) {
+        "lost"
+    } else {
+        "may have lost"
+    };
+    let detail = format!("{name} {verb} data: {}", losses.join("; "));
     let when = if node.losses.iter().all(|loss| loss.model == "vault") {
         "enter the lost secrets again, then"
     } else if node.losses.iter().any(|loss| loss.model == "vault") {
@@ -78,8 +87,14 @@ pub(super) fn lost_wait(node: &Node) -> Option<Wait> {
     {
         // The previous binary does not read them from the files either (R12).
         "a rollback does not recover these records; write them again, then"
+    } else if node
+        .losses
+        .iter()
+        .all(|loss| loss.model == REPLICATED_WRITES)
+    {
+        "compare and repair its tables (see docs/runbooks/missing-data.md), then"
     } else {
-        "after you have reviewed the loss"
+        "after you have reviewed the loss (see docs/runbooks/missing-data.md)"
     };
     Some(
         Wait::needs_operator(DATA_LOST, name, detail)
@@ -231,6 +246,9 @@ pub(super) fn add_rollback_flags(view: &ClusterView, waits: &mut [Wait]) {
         flags += " --skip-rehearsal";
         cost += ", without a rehearsal";
     }
+    // Without a login, a host cannot export the secrets. Only its refusal's text has that cause.
+    let needs_login = models().any(|model| model == "vault")
+        && waits.iter().any(|wait| wait.detail.contains(LOGIN_SETTING));
     let loses_data = models().next().is_some();
     if loses_data {
         let nodes = statuses
@@ -242,9 +260,14 @@ pub(super) fn add_rollback_flags(view: &ClusterView, waits: &mut [Wait]) {
             true => "every node".to_owned(),
             false => format_names(&nodes),
         };
-        let lost = join_models(models(), " and ");
+        let changed = models().filter(|model| !needs_login || *model != "vault");
+        let lost = match (needs_login, join_models(changed, " and ").as_str()) {
+            (true, "") => "all secrets".to_owned(),
+            (true, changed) => format!("all secrets and changes to {changed}"),
+            (false, changed) => format!("changes to {changed}"),
+        };
         flags += &format!(" --accept-loss {}", join_models(models(), ","));
-        cost += &format!(", losing changes to {lost} on {nodes}");
+        cost += &format!(", losing {lost} on {nodes}");
     }
     for wait in waits {
         // The other remedy for missing data also loses data, and its steps must stay in order.
@@ -252,9 +275,18 @@ pub(super) fn add_rollback_flags(view: &ClusterView, waits: &mut [Wait]) {
             wait.help
                 .sort_by_key(|help| help.command.starts_with("aegis-updates rollback"));
         }
-        for help in wait.help.iter_mut().filter(|help| is_plain_rollback(help)) {
-            help.command += &flags;
-            help.when += &cost;
+        for mut help in std::mem::take(&mut wait.help) {
+            if is_plain_rollback(&help) {
+                if needs_login {
+                    wait.help.push(Help {
+                        when: format!("to roll back once {LOGIN_SETTING} has a working login"),
+                        command: help.command.clone(),
+                    });
+                }
+                help.command += &flags;
+                help.when += &cost;
+            }
+            wait.help.push(help);
         }
     }
 }

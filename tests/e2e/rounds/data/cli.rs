@@ -23,6 +23,8 @@ pub async fn status(round: &Round) -> Status {
     }
     for wait in status.waits().filter(|wait| wait["code"] == "data_lost") {
         let text = format!("{} {}", wait["subject"], wait["detail"]);
+        // `status` names this model in prose, in the singular or the plural.
+        let text = text.replace("replicated write", "replicated-writes ");
         for node in (0..round.script.nodes).filter(|node| mentions(&text, &name(*node))) {
             for model in mentioned_models(&text) {
                 history

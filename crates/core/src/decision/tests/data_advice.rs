@@ -12,7 +12,9 @@ use crate::base::ids::PlanId;
 use crate::base::version::Cluster;
 use crate::data::replication::Note;
 use crate::data::status::{LossCause, LostData};
+use crate::data::unknown::Unknown;
 use crate::decision::attention::explain;
+use crate::decision::data_advice::add_rollback_flags;
 use crate::decision::wait::{Wait, WaitKind};
 use crate::fleet::node::ReportedResult;
 use crate::fleet::observation::{Database, IntentResult};
@@ -164,6 +166,35 @@ fn pending_loss_is_shown_without_advice_to_acknowledge_it() {
         let pending = wait(&fixture, "data_loss_pending");
         assert!(pending.detail.starts_with("n2 may have lost data"));
         assert_eq!((pending.kind, pending.help), (WaitKind::Passing, vec![]));
+    }
+}
+
+#[test]
+fn hang_is_a_possible_loss_that_points_to_the_repair() {
+    let mut fixture = cluster(3, Status::Completed);
+    let loss = Note::Hung { for_ms: 20_000 }.loss(false);
+    fixture.node(2).losses.extend(loss);
+    let lost = wait(&fixture, "data_lost");
+    assert_eq!(
+        lost.detail,
+        "n2 may have lost data: some replicated writes may not have been applied"
+    );
+    assert!(lost.help[0].when.starts_with("compare and repair"));
+}
+
+#[test]
+fn rollback_refused_for_a_login_lists_the_plain_retry_first() {
+    for why in [Unknown::LoginRefused, Unknown::LoginRequired] {
+        let mut fixture = cluster(1, Status::Failed);
+        refuse_rollback(&mut fixture, 1, "vault");
+        let refusal = Wait::needs_operator("rollback_failed", &name(1), why.to_string());
+        let mut waits = [refusal.help("to roll back", format!("aegis-updates rollback {PLAN}"))];
+        add_rollback_flags(&fixture.view, &mut waits);
+        assert_eq!(
+            commands(&waits[0]),
+            ["rollback p-1", "rollback p-1 --accept-loss vault"]
+        );
+        assert!(waits[0].help[1].when.ends_with("losing all secrets on n1"));
     }
 }
 
