@@ -63,6 +63,32 @@ async fn unsaved_records_need_consent_before_the_drain() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
+async fn renames_that_lower_no_count_are_refused_until_undone() {
+    const SWAP: &str = "ALTER TABLE blue RENAME TO spare; ALTER TABLE green RENAME TO blue; \
+                        ALTER TABLE spare RENAME TO green";
+    let node = start_node(&[Model::Sql]).await;
+    let run = async |statements: &str| {
+        for sql in statements.split("; ") {
+            node.client.sql(sql).await.expect(sql);
+        }
+    };
+    run("CREATE TABLE blue (id INT); INSERT INTO blue VALUES (1), (2)").await;
+    run("CREATE TABLE green (id INT); INSERT INTO green VALUES (1), (3)").await;
+    run("CREATE TABLE draft (id INT); ALTER TABLE draft RENAME TO vacant").await;
+    run(SWAP).await;
+    let phrases = ["sql: 4 of", "blue", "green", "vacant", "missing-data.md"];
+    assert_output(&roll(&node, "").await, FAILED, &phrases);
+    assert!(!was_drained(&node).await);
+
+    run(SWAP).await;
+    run("ALTER TABLE vacant RENAME TO draft").await;
+    assert_output(&roll(&node, "").await, 0, &[]);
+    assert_no_alarm(&node, NEW).await;
+    run("SELECT * FROM draft").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
 async fn points_that_age_out_are_no_loss() {
     let node = start_node(&[]).await;
     // Each second, the only point of one metric leaves the 24 hours that Aegis returns.
@@ -160,6 +186,11 @@ async fn assert_renamed_table_is_reported(node: &Node, plan: &Output, version: &
     let lost = "a restart lost 2 records of sql";
     assert_output(plan, NEEDS_OPERATOR, &[]);
     assert_serves_without_quarantine(node, version).await;
+    wait_until(WAIT_TIMEOUT, "the plan names the table", async || {
+        let shown = node.run_json("plan show p-1").await;
+        shown.to_string().contains("of sql were in customers")
+    })
+    .await;
     assert_eq!(node.client.read(Model::Sql).await, (0..20).collect());
     let loss = node.reported_loss().await.expect("status reports no loss");
     assert!(loss.contains(lost), "{loss}");

@@ -169,7 +169,8 @@ fn unreadable(
         let mut suspected = live.losses(target);
         // The decision judges a model that is only in memory by itself.
         suspected.retain(|loss| is_stored(loss) || target.has_records(&loss.model));
-        if suspected.is_empty() && !compares_values(facts) {
+        let renamed = unsaved::renamed_tables(live, target);
+        if suspected.is_empty() && renamed.is_empty() && !compares_values(facts) {
             return Ok(merge(losses, unread));
         }
     }

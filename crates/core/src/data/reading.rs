@@ -9,7 +9,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::copy::CopyId;
-use super::fingerprint::Content;
+use super::fingerprint::{Content, Fingerprint};
 use super::unknown::Unknown;
 use crate::base::text::format_names;
 
@@ -23,7 +23,8 @@ pub struct Reading {
     pub models: BTreeMap<String, Count>,
     /// For each model whose files were compared with its counts, the files that yielded nothing.
     pub unread_files: BTreeMap<String, BTreeSet<String>>,
-    /// Fingerprints of the records, for the models that were requested and can be listed.
+    /// Fingerprints of the records, for the models that were requested and can be listed, and for
+    /// small tables that their counts do not tell apart.
     pub contents: BTreeMap<String, Content>,
     /// The encodings of each model's files, such as plain or compressed. Empty if unknown.
     pub encodings: BTreeMap<String, BTreeSet<u8>>,
@@ -117,6 +118,10 @@ impl Reading {
 
     pub fn count(&self, model: &str, item: &str) -> Option<u64> {
         self.items(model)?.get(item).copied()
+    }
+
+    pub(super) fn fingerprint(&self, model: &str, item: &str) -> Option<Fingerprint> {
+        *self.contents.get(model)?.get(item)?
     }
 
     pub fn is_changing(&self, model: &str, item: &str) -> bool {
@@ -302,6 +307,18 @@ impl Loss {
             if items.iter().all(|item| explains(&self.model, item)))
     }
 
+    /// Whether only the running process holds, or held, these records.
+    pub(super) const fn is_unsaved(&self) -> bool {
+        matches!(
+            self.amount,
+            Amount::Unsaved
+                | Amount::Records {
+                    is_unsaved: true,
+                    ..
+                }
+        )
+    }
+
     /// Returns the number of lost records, if it is known.
     pub const fn records(&self) -> Option<u64> {
         match self.amount {
@@ -335,7 +352,10 @@ impl fmt::Display for Loss {
                 items,
                 is_unsaved,
             } => {
-                write!(f, "{model}: {missing} of {total}")?;
+                match missing {
+                    0 => write!(f, "{model}: empty tables")?,
+                    _ => write!(f, "{model}: {missing} of {total}")?,
+                }
                 if items.iter().any(|item| item != model) {
                     write!(f, " ({})", format_names(items))?;
                 }
@@ -382,7 +402,6 @@ impl fmt::Display for Loss {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::data::fingerprint::Fingerprint;
 
     /// Parses `model/item=count …`. Without `/item`, the item is named after the model. Counts of
     /// `timeseries` are approximate.

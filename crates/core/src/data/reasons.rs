@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::carry::{Export, SETTINGS};
 use super::copy::CopyId;
-use super::reading::Loss;
+use super::reading::{Amount, Loss};
 use super::status::LostData;
 use super::unknown::Unknown;
 use crate::base::duration::format_duration;
@@ -16,6 +16,8 @@ use crate::base::text::format_names;
 
 /// Measured times are rounded up to this, so that similar nodes report the same finding.
 const TIMING_STEP_MS: u64 = 5_000;
+const UNSAVED_ADVICE: &str =
+    "To keep the unsaved records, do not restart the database: see docs/runbooks/missing-data.md. ";
 const SKIP_ADVICE: &str = "To proceed without a rehearsal, add --skip-rehearsal";
 
 /// Why a binary may not start, or a node may not serve.
@@ -146,7 +148,8 @@ pub enum Finding {
     /// The live database could not be counted, so trials count its files.
     CountedInTrials(Unknown),
     NotCompared(Unknown),
-    /// The count fell, and clients or expiry explain it.
+    /// The count fell, and clients or expiry explain it. If the records were unsaved instead, this
+    /// names the tables or collections of a `Lost`.
     FewerRecords(Loss),
     WritesNotStored(Unknown),
     Lost(LostData),
@@ -212,8 +215,10 @@ impl fmt::Display for Hold {
                     }
                     Action::Rollback => "the rollback",
                 };
+                let has_unsaved = losses.iter().any(Loss::is_unsaved);
+                let advice = if has_unsaved { UNSAVED_ADVICE } else { "" };
                 let losses = join(losses, "; ");
-                write!(f, "{action} would lose data ({losses}). {consent}")
+                write!(f, "{action} would lose data ({losses}). {advice}{consent}")
             }
             Self::WouldMissWrites { why, consent } => {
                 write!(f, "{}. {consent}", Finding::WritesNotStored(why.clone()))
@@ -365,6 +370,19 @@ impl fmt::Display for Finding {
             ),
             Self::CountedInTrials(why) => write!(f, "counted on copies of the data, because {why}"),
             Self::NotCompared(why) => write!(f, "not checked after the restart, because {why}"),
+            Self::FewerRecords(Loss {
+                model,
+                amount:
+                    Amount::Records {
+                        items,
+                        is_unsaved: true,
+                        ..
+                    },
+            }) => write!(
+                f,
+                "the lost records of {model} were in {}",
+                format_names(items)
+            ),
             Self::FewerRecords(loss) => {
                 write!(
                     f,

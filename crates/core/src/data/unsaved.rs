@@ -10,6 +10,8 @@ use super::unknown::Unknown;
 /// How many saves a rehearsal awaits while clients could explain the shortfall. A record that replaces
 /// a deleted one right after a save leaves the same counts as one that is never saved.
 const SAVES_MAX: usize = 3;
+/// The only model whose items can be renamed.
+const SQL: &str = "sql";
 
 /// Returns the live records that neither trial has found in the files. The first is the target's.
 /// `is_settled` selects the models that need no such check.
@@ -28,14 +30,18 @@ pub(super) fn find(
             || facts.layout.in_memory.contains(model)
             || facts.task.policy.accepts(model))
     });
+    let [mut renamed, in_control] = trials.map(|trial| renamed_tables(&held, trial));
+    renamed.retain(|table| in_control.contains(table));
     for trial in trials {
         held.retain(|model, item, count| count > trial.count(model, item).unwrap_or(0));
     }
-    if held.models.is_empty() || facts.situation != Situation::Verified {
+    let is_saved = held.models.is_empty() && renamed.is_empty();
+    if is_saved || facts.situation != Situation::Verified {
         return Ok(Vec::new());
     }
     let result = match facts.layout.saves_regularly {
-        true => confirm(facts, held, trials[0]),
+        true => confirm(facts, held, trials[0])
+            .and_then(|losses| add_renamed(facts, live, renamed, losses)),
         false => check_visible(facts, &held, trials[0]).map(|()| Vec::new()),
     };
     match result {
@@ -43,6 +49,65 @@ pub(super) fn find(
         Err(Stop::Hold(_)) if facts.task.policy.recovery => Ok(Vec::new()),
         result => result,
     }
+}
+
+/// Returns the tables that seem renamed although no count is lower: the empty ones that the trial
+/// lacks, and those whose rows it found only under another name.
+pub(super) fn renamed_tables(live: &Reading, trial: &Reading) -> Vec<String> {
+    let Some((tables, stored)) = live.items(SQL).zip(trial.items(SQL)) else {
+        return Vec::new();
+    };
+    let is_renamed = |table: &&String| {
+        let is_stored_as = |name: &String| {
+            let rows = live.fingerprint(SQL, table)?;
+            Some(rows.matches(&trial.fingerprint(SQL, name)?))
+        };
+        match stored.get(*table) {
+            None => tables[*table] == 0,
+            Some(count) => {
+                *count == tables[*table]
+                    && is_stored_as(table) == Some(false)
+                    && stored.keys().any(|name| is_stored_as(name) == Some(true))
+            }
+        }
+    };
+    tables.keys().filter(is_renamed).cloned().collect()
+}
+
+/// Adds to `losses` the renamed tables that stay unchanged until after a save.
+fn add_renamed(
+    facts: &Facts,
+    live: &Reading,
+    mut tables: Vec<String>,
+    mut losses: Vec<Loss>,
+) -> Result<Vec<Loss>, Stop> {
+    let state = |it: &Reading, table: &str| (it.count(SQL, table), it.fingerprint(SQL, table));
+    let recount = facts.recount()?;
+    tables.retain(|table| state(live, table) == state(recount, table));
+    if tables.is_empty() {
+        return Ok(losses);
+    }
+    match facts.answers.after_save.last() {
+        None => return Err(Stop::Ask(Question::AfterSave)),
+        Some(Err(why)) => return Err(Hold::Failed(why.clone()).into()),
+        Some(Ok(later)) => tables.retain(|table| state(live, table) == state(later, table)),
+    }
+    let rows: u64 = tables.iter().filter_map(|it| live.count(SQL, it)).sum();
+    if let Some(loss) = losses.iter_mut().find(|loss| loss.model == SQL) {
+        if let Amount::Records { missing, items, .. } = &mut loss.amount {
+            *missing += rows;
+            items.extend(tables);
+        }
+    } else if !tables.is_empty() {
+        let amount = Amount::Records {
+            missing: rows,
+            total: live.total(SQL).unwrap_or(rows),
+            items: tables,
+            is_unsaved: true,
+        };
+        losses.push(Loss::new(SQL, amount));
+    }
+    Ok(losses)
 }
 
 /// Returns the part of a shortfall that outlasts a save.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::copy::CopyId;
-use super::reading::{Loss, Reading, merge, models_of};
+use super::reading::{Amount, Loss, Reading, merge, models_of};
 use super::reasons::Finding;
 use super::status::{LossCause, LostData};
 use crate::base::digest::Digest;
@@ -82,6 +82,7 @@ pub(super) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Toleran
                 } else if tolerance.accepted_earlier.contains(model) {
                     Finding::Accepted(loss)
                 } else if *basis == Basis::Exact || damaged.contains(model) {
+                    verdict.findings.extend(name_unsaved_items(loss.clone()));
                     lost(LossCause::Restart)
                 } else {
                     lost(LossCause::Unexplained)
@@ -101,6 +102,16 @@ pub(super) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Toleran
         }
     }
     verdict
+}
+
+/// Names the tables or collections of a final loss, because `LostData` has only the model.
+fn name_unsaved_items(mut loss: Loss) -> Option<Finding> {
+    let Amount::Records { is_unsaved, .. } = &mut loss.amount else {
+        return None;
+    };
+    *is_unsaved = true;
+    let has_names = !loss.all_items(|model, item| item == model);
+    has_names.then_some(Finding::FewerRecords(loss))
 }
 
 /// Whether clients were seen to change every table or collection that has shrunk.

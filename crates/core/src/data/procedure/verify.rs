@@ -141,6 +141,7 @@ fn retain_lost_data(
             // The copy from before an update stays for its rollback.
             Finding::Accepted(loss) | Finding::FewerRecords(loss)
                 if !in_memory.contains(&loss.model)
+                    && !loss.is_unsaved()
                     && (restart.task.is_rollback
                         || restart.task.target == restart.origin.binary) =>
             {

@@ -205,6 +205,9 @@ impl Aegis {
         let mut items = self.count_model(&SQL).await?;
         let (others, unread) = self.count_other_databases(survey, context).await?;
         items.extend(others);
+        if let Some(content) = self.fingerprint_equal_counts(&items).await? {
+            reading.contents.insert(SQL.name.to_owned(), content);
+        }
         if !survey.databases.is_empty() {
             reading.unread_files.insert(SQL.name.to_owned(), unread);
         }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use aegis_updates_core::data::fingerprint::Content;
 use aegis_updates_core::data::reading::Items;
 use aegis_updates_core::data::unknown::Unknown;
 use reqwest::Method;
@@ -20,6 +21,9 @@ use crate::adapter::{Aegis, Error, json_stream};
 
 /// A query returns at most this many rows, and does not say that there are more.
 const PAGE_ROWS: u64 = 100_000;
+/// Limits on what a count lists to detect swapped names. Counts also run while a node is drained.
+const SWAP_TABLES_MAX: usize = 32;
+const SWAP_ROWS_MAX: u64 = 10_000;
 
 /// The result of listing a table.
 pub(crate) enum Rows {
@@ -98,6 +102,36 @@ impl Aegis {
             );
         }
         Ok((items, unread))
+    }
+
+    /// Lists the smallest tables of the default database that have as many rows as another. A restart
+    /// undoes a swap of their names, which neither the counts nor the file show.
+    pub(super) async fn fingerprint_equal_counts(
+        &self,
+        items: &Items,
+    ) -> Result<Option<Content>, Unknown> {
+        let mut tables = Vec::from_iter(items.iter().map(|(item, count)| (*count, item.clone())));
+        tables.retain(|(count, item)| *count > 0 && split(item).0 == DEFAULT_DATABASE);
+        tables.sort();
+        let groups = tables.chunk_by(|a, b| a.0 == b.0).filter(|it| it.len() > 1);
+        let tables: Vec<_> = groups.flatten().take(SWAP_TABLES_MAX).cloned().collect();
+        let mut content: Content = items.keys().map(|item| (item.clone(), None)).collect();
+        let mut total = 0;
+        for (count, table) in tables {
+            total += count;
+            if total > SWAP_ROWS_MAX {
+                break;
+            }
+            match self.select("*", DEFAULT_DATABASE, &table, 0).await {
+                Ok(Rows::Listed(rows)) if rows.count == count => {
+                    content.insert(table, Some(rows.fingerprint));
+                }
+                Err(why) if why.is_interruption() => return Err(why),
+                _ => {}
+            }
+        }
+        let has_fingerprints = content.values().any(Option::is_some);
+        Ok(has_fingerprints.then_some(content))
     }
 
     async fn count_tables(
