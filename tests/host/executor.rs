@@ -61,6 +61,10 @@ impl ExecutorFixture {
     /// Creates a host whose database is probed at `address`, but has no process that the agent can
     /// find.
     fn with_database_at(address: &str) -> Self {
+        Self::in_cluster(address, FakeCluster::new())
+    }
+
+    fn in_cluster(address: &str, cluster: FakeCluster) -> Self {
         let root = tempfile::tempdir().unwrap();
         let create_dir = |name: &str| {
             let path = root.path().join(name);
@@ -94,7 +98,7 @@ impl ExecutorFixture {
             LedgerFile::new(root.path(), root.path()),
             Arc::new(Adapter::Aegis(Aegis::new(settings, None).unwrap())),
             Arc::new(BuiltinManager::new(supervisor, 1, Vec::new())),
-            Arc::new(FakeCluster::new()),
+            Arc::new(cluster),
             paths.clone(),
             ExecutorLock::try_acquire(&root.path().join("lock")).unwrap(),
         );
@@ -200,6 +204,20 @@ async fn swap_does_not_read_the_binary() {
         "{bytes_read} bytes were read within the lease"
     );
     assert_eq!(health.database.installed, Some(digest));
+}
+
+#[tokio::test]
+async fn unresponsive_peer_does_not_fail_the_drain() {
+    let peer = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut cluster = FakeCluster::new();
+    cluster.stored_binaries = vec![("n2".parse().unwrap(), Vec::new())];
+    cluster.peer_address = peer.local_addr().unwrap().to_string();
+    let fixture = ExecutorFixture::in_cluster("127.0.0.1:1", cluster);
+    let drain = Effect::Drain {
+        hooks: Vec::new(),
+        timeout: SHORT_TIMEOUT,
+    };
+    assert_eq!(fixture.run(drain).await, Ok(EffectOutput::Nothing));
 }
 
 #[tokio::test]

@@ -35,6 +35,8 @@ pub struct FakeCluster {
     /// The members that `peers` lists, with the binary that each still stores from an earlier
     /// update.
     pub stored_binaries: Vec<(NodeName, Vec<u8>)>,
+    /// The database address of each of those members.
+    pub peer_address: String,
 }
 
 impl FakeCluster {
@@ -60,6 +62,7 @@ impl FakeCluster {
             permits: Mutex::default(),
             senders: Vec::new(),
             stored_binaries: Vec::new(),
+            peer_address: String::new(),
         }
     }
 
@@ -124,7 +127,7 @@ impl ClusterLink for FakeCluster {
     fn peers(&self) -> Vec<Peer> {
         let peer = |(name, _): &(NodeName, Vec<u8>)| Peer {
             name: name.to_string(),
-            address: String::new(),
+            address: self.peer_address.clone(),
         };
         self.stored_binaries.iter().map(peer).collect()
     }

@@ -26,6 +26,8 @@ const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A connection from a peer's host that still sends this long after the drain is taken for a replica,
 /// which sends acknowledgements continuously. By then, a balancer on that host has stopped sending.
 const REPLICA_AFTER: Duration = Duration::from_secs(2);
+/// Aegis's peers only display its drain mark, so a slow peer must neither fail nor prolong the drain.
+const DRAIN_MARK_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Executor {
     /// Moves the database's leadership away and drains it. Then runs the `after_drain` hook and the
@@ -40,10 +42,14 @@ impl Executor {
             self.transfer_leadership().await?;
             self.adapter.drain(&peers).await
         };
-        timeout(time_limit.as_duration(), drained)
-            .await
-            .map_err(|_| timed_out("draining", time_limit))?
-            .map_err(adapter_failure)?;
+        if self.adapter.as_aegis().is_ok() {
+            let _ = timeout(DRAIN_MARK_TIMEOUT.min(time_limit.as_duration()), drained).await;
+        } else {
+            timeout(time_limit.as_duration(), drained)
+                .await
+                .map_err(|_| timed_out("draining", time_limit))?
+                .map_err(adapter_failure)?;
+        }
         self.hook_runner.on_drained(time_limit).await?;
         self.hook_runner.run_named(hooks, HookPhase::Before).await?;
         Ok(EffectOutput::Nothing)
