@@ -2,7 +2,7 @@
 //! All functions block.
 
 use std::io::{self, Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,7 +11,6 @@ use aegis_updates_host::process::launch::{Launch, argument};
 use aegis_updates_host::process::proc;
 
 use super::profile::{Profile, is_loopback};
-use crate::config::check::host_is_local;
 
 /// The name of the database's binary, and its default port.
 const BINARY_NAME: &str = "aegis-server";
@@ -130,16 +129,13 @@ impl RunningDatabase {
         }
         let port_argument =
             argument(&launch.arguments, &["--port", "-p"]).and_then(|port| port.parse().ok());
-        let host = argument(&launch.arguments, &["--host", "-H"]);
-        let is_wildcard = |host: &str| host == "0.0.0.0" || host == "::";
+        let ip = bound_ip(&launch.arguments);
         Some(Self {
             pid,
             binary: proc::executable_path(pid)?,
             port: port.or(port_argument).unwrap_or(DEFAULT_PORT),
-            is_exposed: host
-                .as_ref()
-                .is_some_and(|host| !host_is_local(host) || is_wildcard(host)),
-            host: host.filter(|host| !host_is_local(host) && !is_wildcard(host)),
+            is_exposed: !ip.is_loopback(),
+            host: url_host(ip),
             launch,
             manager: detect_manager(pid),
             profile: None,
@@ -162,8 +158,7 @@ impl RunningDatabase {
     }
 
     fn read_health(&self) -> io::Result<String> {
-        let host = argument(&self.launch.arguments, &["--host", "-H"]);
-        let mut stream = TcpStream::connect((host.as_deref().unwrap_or("127.0.0.1"), self.port))?;
+        let mut stream = TcpStream::connect((bound_ip(&self.launch.arguments), self.port))?;
         stream.set_read_timeout(Some(HEALTH_TIMEOUT))?;
         stream
             .write_all(b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
@@ -243,11 +238,45 @@ fn version_link(program: PathBuf) -> Option<VersionLink> {
     })
 }
 
+/// Returns the address that Aegis listens on. It ignores a `--host` that is a name, or an IPv6 address
+/// without brackets.
+fn bound_ip(arguments: &[String]) -> IpAddr {
+    argument(arguments, &["--host", "-H"])
+        .and_then(|host| format!("{host}:0").parse::<SocketAddr>().ok())
+        .map_or(Ipv4Addr::LOCALHOST.into(), |address| address.ip())
+}
+
+/// Returns `ip` as the host of a URL, or `None` if the default, 127.0.0.1, reaches it.
+fn url_host(ip: IpAddr) -> Option<String> {
+    match ip {
+        _ if ip.is_unspecified() || ip == Ipv4Addr::LOCALHOST => None,
+        IpAddr::V4(ip) => Some(ip.to_string()),
+        IpAddr::V6(ip) => Some(format!("[{ip}]")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
+
+    #[test]
+    fn host_is_the_address_that_aegis_binds() {
+        for (value, host, is_exposed) in [
+            ("0.0.0.0", None, true),
+            ("[::]", None, true),
+            ("::", None, false),
+            ("db1", None, false),
+            ("[::1]", Some("[::1]"), false),
+            ("127.0.0.2", Some("127.0.0.2"), false),
+            ("10.0.0.1", Some("10.0.0.1"), true),
+        ] {
+            let ip = bound_ip(&["--host".to_owned(), value.to_owned()]);
+            assert_eq!(url_host(ip).as_deref(), host, "{value}");
+            assert_eq!(!ip.is_loopback(), is_exposed, "{value}");
+        }
+    }
 
     #[test]
     fn certificate_comes_from_the_flag_or_the_environment() {

@@ -184,7 +184,10 @@ fn generate(
     let host = database.host.as_deref().unwrap_or("127.0.0.1");
     set_string(&mut database_table, "address", url(host));
     // If other hosts can reach the database, they also need a reachable address for this daemon.
-    let listen_ip = database.host.as_ref().and_then(|host| host.parse().ok());
+    let listen_ip = database
+        .host
+        .as_ref()
+        .and_then(|host| host.trim_matches(['[', ']']).parse().ok());
     if let Some(ip) = listen_ip
         .or_else(|| outbound_address(&database.launch))
         .filter(|_| database.is_exposed)
