@@ -232,7 +232,8 @@ pub enum EffectOutput {
 pub struct Failure {
     pub kind: FailureKind,
     pub detail: String,
-    /// The daemon, its helper or its supervisor failed, which says nothing about the release (R14).
+    /// The daemon, its helper, the process manager or the old process failed, which says nothing
+    /// about the release (R14).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_own: bool,
 }

@@ -470,7 +470,10 @@ impl World {
             host.disturbed.insert(host.model.installed);
             *ends_ms = now + timeout_ms;
             self.coverage.ignored_stops += 1;
-            return Err(Failure::new(FailureKind::TimedOut, "it ignores SIGTERM"));
+            return Err(Failure {
+                is_own: true,
+                ..Failure::new(FailureKind::TimedOut, "it ignores SIGTERM")
+            });
         }
         process.stopping = true;
         let run = process.run;
