@@ -51,6 +51,8 @@ pub const REAL_LEVEL_TOOLS: &[Tool] = &[
     ("bzip2", "bzip2"),
     ("xz", "xz-utils"),
     ("pzstd", "zstd"),
+    // The stand-in for later Aegis versions links to Python's shared library.
+    ("python3-config", "python3-dev"),
 ];
 
 /// Packages that Debian starts on installation, with their units.

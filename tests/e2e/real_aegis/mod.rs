@@ -18,6 +18,7 @@ mod rotation_time;
 mod sessions;
 mod shortfalls;
 mod single_node;
+mod stand_in;
 mod traffic;
 mod under_load;
 mod upgrade;

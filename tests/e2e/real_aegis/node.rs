@@ -11,13 +11,14 @@ use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT};
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use serde_json::Value;
 use tempfile::TempDir;
+use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
 use super::NEW;
 use super::traffic::Client;
 use crate::rounds::data::releases::build_hook_library;
 
-const PLAN_FLAGS: &str = "--allow-downtime --soak 1s --drain-grace 100ms --ready-settle 0s";
+pub const PLAN_FLAGS: &str = "--allow-downtime --soak 1s --drain-grace 100ms --ready-settle 0s";
 
 /// A cluster of one daemon, which runs Aegis under the built-in supervisor.
 pub struct Node {
@@ -35,6 +36,13 @@ impl Node {
     }
 
     pub async fn start_on(host: &str, release: &Release) -> Self {
+        Self::start_with(host, release, &[]).await
+    }
+
+    /// Adds these variables to the database's environment.
+    pub async fn start_with(host: &str, release: &Release, environment: &[(&str, &str)]) -> Self {
+        let assign = |(name, value): &(&str, &str)| format!(", {name} = {value:?}");
+        let environment = String::from_iter(environment.iter().map(assign));
         let directory = TempDir::new().unwrap();
         let ports: [Port; 5] = std::array::from_fn(|_| Port::lease().unwrap());
         let [_, api, members, probes, agent_check] = ports.each_ref().map(Port::address);
@@ -58,7 +66,7 @@ address = "http://{database}"
 install_path = "{root}/aegis-server"
 log = "{root}/database.log"
 arguments = ["--host", "{host}", "--port", "{port}", "--node-id", "n1", "--data-dir", "{root}/data"]
-environment = {{ LD_PRELOAD = {hook_library:?} }}
+environment = {{ LD_PRELOAD = {hook_library:?}{environment} }}
 "#
         );
         let init = format!("cluster init --config {root}/config.toml");
@@ -79,8 +87,8 @@ environment = {{ LD_PRELOAD = {hook_library:?} }}
         let created = node.run(&init).await;
         assert!(created.status.success(), "{created:?}");
         node.start_daemon("").await;
-        wait_until(WAIT_TIMEOUT, "the database responds", async || {
-            node.client.get("vault/status").await.is_ok()
+        wait_until(WAIT_TIMEOUT, "the database listens", async || {
+            TcpStream::connect(&node.client.address).await.is_ok()
         })
         .await;
         node

@@ -71,7 +71,7 @@ async fn release_that_blanks_values_is_refused(node: &Node, binary: &[u8]) {
 }
 
 async fn good_release_needs_no_flag(node: &Node, binary: &[u8], expected: &Expected) {
-    let unclaimed = format!("not checked, because no model claims them: {UNCLAIMED_FILE}");
+    let unclaimed = format!("because no model claims them: {UNCLAIMED_FILE}");
     let notes = [
         CARRIED_ALL,
         WILL_CONVERT,

@@ -1,5 +1,6 @@
 //! Sends every request of the Aegis adapter to the real servers, without daemons. A proxy records the
-//! requests, and the test fails if a route in the adapter's source is not among them.
+//! requests, and the test fails if a route in the adapter's source is not among them. The routes
+//! that only later versions have are left to `stand_in`.
 
 mod control;
 mod models;
@@ -9,6 +10,7 @@ mod series;
 mod tables;
 
 use self::node::Node;
+use super::stand_in::models::is_route_of_later_model;
 use super::{NEW, OLD};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -40,5 +42,7 @@ async fn send_every_request(version: &'static str) {
     control::backup_is_encrypted_if_the_server_has_a_key(node).await;
     control::login_is_repeated_and_follows_its_file(node).await;
 
-    assert_eq!(routes::unsent(&node.proxy().paths), [""; 0]);
+    let mut unsent = routes::unsent(&node.proxy().paths);
+    unsent.retain(|route| !is_route_of_later_model(route));
+    assert_eq!(unsent, [""; 0]);
 }

@@ -28,7 +28,9 @@ fn routes_in(path: &Path) -> BTreeSet<String> {
     if path.is_dir() {
         let entries = fs::read_dir(path).unwrap();
         return entries
-            .flat_map(|it| routes_in(&it.unwrap().path()))
+            .map(|it| it.unwrap().path())
+            .filter(|it| !it.to_string_lossy().ends_with("tests.rs"))
+            .flat_map(|it| routes_in(&it))
             .collect();
     }
     let source = fs::read_to_string(path).unwrap();
