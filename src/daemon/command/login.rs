@@ -79,7 +79,7 @@ struct Setup<'a> {
 
 impl Setup<'_> {
     async fn run(&self) -> Result<bool, Inconclusive> {
-        if login::test(&self.config.database, None).await? == Access::Granted {
+        if login::test(&self.config, None).await? == Access::Granted {
             return Ok(false);
         }
         let stored = self.stored_login().await?;
@@ -114,13 +114,11 @@ impl Setup<'_> {
 
     /// Returns why the database does not accept a login, or `None` if it does.
     async fn rejection(&self, login: &Credentials) -> Result<Option<Rejection>, Inconclusive> {
-        Ok(
-            match login::test(&self.config.database, Some(login)).await? {
-                Access::Granted => None,
-                Access::LoginRequired => Some(Rejection::Refused),
-                Access::Rejected(rejection) => Some(rejection),
-            },
-        )
+        Ok(match login::test(&self.config, Some(login)).await? {
+            Access::Granted => None,
+            Access::LoginRequired => Some(Rejection::Refused),
+            Access::Rejected(rejection) => Some(rejection),
+        })
     }
 
     /// Returns the login in the credentials file, if it works.

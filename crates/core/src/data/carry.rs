@@ -16,6 +16,10 @@ use super::unknown::Unknown;
 /// What `Export::has_settings` stands for, in messages.
 pub const SETTINGS: &str = "the shield's lists and policy";
 
+/// The problem that a host reports while its import waits for the vault. The leader matches this text.
+pub const AWAITS_UNSEALING: &str = "the vault is sealed since the restart. To unseal it, POST \
+    {\"passphrase\": \"...\"} to /api/v1/vault/unseal on that database";
+
 /// One run of the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {

@@ -14,7 +14,9 @@ pub enum Unknown {
     BadResponse { detail: String },
     #[error("the database requires a login, and `database.credentials_file` is not set")]
     LoginRequired,
-    #[error("the database refused the login in `database.credentials_file`")]
+    #[error(
+        "the database refused the login in `database.credentials_file` (`aegis-updates doctor` tests it)"
+    )]
     LoginRefused,
     #[error("the database has no routes that count its data")]
     NotCountable,
@@ -64,6 +66,12 @@ impl Unknown {
 
     pub const fn is_disk_full(&self) -> bool {
         matches!(self, Self::NoRoom { .. } | Self::DiskFull { .. })
+    }
+
+    /// The vault can be neither read nor written until an operator unseals it.
+    pub fn sealed() -> Self {
+        let detail = "the vault is sealed".to_owned();
+        Self::BadResponse { detail }
     }
 
     pub fn failed(detail: impl Into<String>) -> Self {

@@ -8,6 +8,7 @@
 use crate::base::ids::MemberId;
 use crate::base::limits::QUORUM_ACK_AGE_MAX;
 use crate::base::quorum_math::majority;
+use crate::data::carry::AWAITS_UNSEALING;
 use crate::decision::{group_problems, group_quorum, order, quorum, recovery, replication};
 use crate::fleet::intent::Evidence;
 use crate::fleet::node::Node;
@@ -33,6 +34,7 @@ pub fn for_update(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
     blocked.extend(replication::check_candidate(view, node).err());
     blocked.extend(group_problems::check(view, plan, node).err());
     blocked.extend(others_in_rotation(state, view, plan, node).err());
+    blocked.extend(others_unsealed(state, view, plan, node).err());
     // The checks above already name a member that is down.
     if blocked.is_empty() {
         blocked.extend(other_databases(state, view, plan, node).err());
@@ -191,6 +193,32 @@ fn others_in_rotation(
     {
         Some(other) if !plan.strategy.allow_downtime && !node.database.drained => {
             let detail = format!("{} is still returning to rotation", other.name);
+            Err(BlockedGate::new(Gate::Outsiders, detail))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Waits for an operator to unseal a restarted node's vault, so that a plan does not seal every
+/// vault in the cluster (R10). A rollback or a repair does not wait, and a hard fork cannot.
+fn others_unsealed(
+    state: &State,
+    view: &ClusterView,
+    plan: &Plan,
+    node: &Node,
+) -> Result<(), BlockedGate> {
+    if plan.is_rollback_plan() || plan.strategy.hard_fork || order::is_unhealthy(view, node) {
+        return Ok(());
+    }
+    let is_sealed = |node: &Node| {
+        let sample = view.fresh_sample(&node.name);
+        sample.is_some_and(|it| it.remarks.problem.as_deref() == Some(AWAITS_UNSEALING))
+    };
+    let mut nodes = state.nodes.values();
+    match nodes.find(|it| is_sealed(it) && !replication::is_excluded(plan, it)) {
+        // Restarting a sealed node seals nothing more, and may give it a passphrase.
+        Some(other) if !is_sealed(node) => {
+            let detail = format!("on {}, {AWAITS_UNSEALING}", other.name);
             Err(BlockedGate::new(Gate::Outsiders, detail))
         }
         _ => Ok(()),

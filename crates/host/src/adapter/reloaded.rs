@@ -55,6 +55,10 @@ impl<T: Clone + PartialEq> Reloaded<T> {
         self.working = value;
     }
 
+    pub const fn latest(&self) -> &T {
+        &self.latest
+    }
+
     pub const fn working(&self) -> &T {
         &self.working
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use aegis_updates_http_client as http_client;
 use aegis_updates_http_client::{TlsTrust, TrustError, TrustedCertificates};
 use reqwest::redirect::Policy;
-use reqwest::{Client, RequestBuilder, StatusCode};
+use reqwest::{Client, RequestBuilder, Response, StatusCode};
 use serde_json::Value;
 
 use super::Error;
@@ -68,15 +68,22 @@ pub(crate) fn client_from(
 
 /// Sends `request` and reads the whole response. `url` is used only in errors.
 pub async fn send(request: RequestBuilder, url: &str) -> Result<BufferedResponse, Error> {
-    let failed = |source: reqwest::Error| Error::NoResponse {
+    read(request.send().await.map_err(no_response(url))?, url).await
+}
+
+pub(super) fn no_response(url: &str) -> impl Fn(reqwest::Error) -> Error {
+    move |source| Error::NoResponse {
         url: url.to_owned(),
         // The error message already includes the URL.
         source: source.without_url(),
-    };
-    let mut response = request.send().await.map_err(failed)?;
+    }
+}
+
+/// Reads the body of a response. `url` is used only in errors.
+pub(super) async fn read(mut response: Response, url: &str) -> Result<BufferedResponse, Error> {
     let status = response.status();
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(failed)? {
+    while let Some(chunk) = response.chunk().await.map_err(no_response(url))? {
         if body.len() + chunk.len() > BODY_MAX {
             return Err(Error::InvalidResponse {
                 url: url.to_owned(),

@@ -25,6 +25,9 @@ impl Executor {
         let Some(protector) = &self.protector else {
             return Ok(EffectOutput::Nothing);
         };
+        if let (DataEffect::Rehearse(_), Ok(aegis)) = (effect, self.adapter.as_aegis()) {
+            aegis.retry_login();
+        }
         // A release is rolled back if it refuses a login that worked before the stop (R14), so the
         // counts before the stop must test that login.
         if let DataEffect::Rehearse(task) | DataEffect::Protect(task) = effect

@@ -218,12 +218,19 @@ pub struct Listening {
     pub pid: Option<u32>,
 }
 
-pub fn listening(port: u16) -> io::Result<Listening> {
-    let inodes: Vec<u64> = sockets()?
+/// Returns the inodes of the sockets that listen on a local TCP port, in ascending order.
+pub(crate) fn listening_inodes(port: u16) -> io::Result<Vec<u64>> {
+    let mut inodes: Vec<u64> = sockets()?
         .into_iter()
         .filter(|socket| socket.local_address.port() == port && socket.state == TcpState::Listen)
         .map(|socket| socket.inode)
         .collect();
+    inodes.sort_unstable();
+    Ok(inodes)
+}
+
+pub fn listening(port: u16) -> io::Result<Listening> {
+    let inodes = listening_inodes(port)?;
     Ok(Listening {
         sockets: inodes.len(),
         pid: if inodes.is_empty() {

@@ -5,7 +5,9 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use aegis_updates_core::data::carry::{Export, ExportMode, Exported, MemoryState, Run};
+use aegis_updates_core::data::carry::{
+    AWAITS_UNSEALING, Export, ExportMode, Exported, MemoryState, Run,
+};
 use aegis_updates_core::data::procedure;
 use aegis_updates_core::data::reading::{Amount, Loss};
 use aegis_updates_core::data::status::LostData;
@@ -157,8 +159,16 @@ impl Session<'_> {
             self.protector.adapter.as_aegis()?,
             self.read_export().await?,
         );
+        let mut imported = Ok(());
         if parts.secrets > 0 {
-            aegis.import_secrets(&carried.secrets).await?;
+            imported = aegis.import_secrets(&carried.secrets).await;
+            // The leader must learn of a sealed vault before it takes the next node.
+            let refusal = imported.clone().err().filter(|why| !why.is_interruption());
+            self.protector.memory.import_refusal.send_replace(refusal);
+            // A node may return to rotation with a sealed vault, and needs its shield by then.
+            if imported != Err(Unknown::sealed()) || self.state.records.restart.is_none() {
+                imported.clone()?;
+            }
             parts.secrets = carried.secrets.0.len() as u64;
         }
         parts.has_settings &= !carried.shield.is_default();
@@ -171,7 +181,7 @@ impl Session<'_> {
             tracing::warn!(%why, "the database refuses the shield's settings");
             parts.has_settings = false;
         }
-        Ok(parts)
+        imported.map(|()| parts)
     }
 
     pub(super) async fn remove_export(&self) -> Result<(), Unknown> {
@@ -217,7 +227,7 @@ async fn read_vault(aegis: &Aegis, mode: ExportMode) -> Result<(Secrets, Vec<Los
     let total = status.secret_count + status.transit_key_count;
     let secrets = match mode {
         _ if status.secret_count == 0 => Ok(Secrets::default()),
-        _ if status.sealed => Err(vault::sealed()),
+        _ if status.sealed => Err(Unknown::sealed()),
         ExportMode::Probe => aegis.read_secrets(1).await,
         ExportMode::Replace | ExportMode::Merge => {
             tracing::info!("exporting what a restart forgets");
@@ -278,7 +288,7 @@ impl Protector {
             || carry.may_have_lost
             || carry.is_followed && carry.holder.is_none()
         {
-            self.adapter.health().await.healthy
+            self.adapter.health().await.healthy && !self.is_still_sealed().await
         } else {
             paths(&self.helper).iter().any(|path| path.exists()) && !is_plan_active()
         };
@@ -302,8 +312,22 @@ impl Protector {
     pub fn import_problem(&self) -> Option<String> {
         let why = self.memory.import_refusal.borrow().clone()?;
         let carry = self.memory.carry.borrow().clone()?;
-        (carry.is_import_due && carry.export.secrets > 0)
-            .then(|| format!("the secrets from before a restart cannot be imported: {why}"))
+        (carry.is_import_due && carry.export.secrets > 0).then(|| {
+            if why == Unknown::sealed() {
+                AWAITS_UNSEALING.to_owned()
+            } else {
+                format!("the secrets from before a restart cannot be imported: {why}")
+            }
+        })
+    }
+
+    /// Whether the last import met a sealed vault, and that has not changed.
+    async fn is_still_sealed(&self) -> bool {
+        let was_sealed = *self.memory.import_refusal.borrow() == Some(Unknown::sealed());
+        match self.adapter.as_aegis() {
+            Ok(aegis) if was_sealed => aegis.vault_status().await.is_ok_and(|it| it.sealed),
+            _ => false,
+        }
     }
 
     pub async fn confirm_crash_reported(&self) -> Result<(), Unknown> {

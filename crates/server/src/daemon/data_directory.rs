@@ -58,6 +58,11 @@ impl DataDirectory {
         self.data_dir.join("database-ca.pem")
     }
 
+    /// Returns the path of the record of logins that the database has refused.
+    pub fn refused_logins(&self) -> PathBuf {
+        self.data_dir.join("refused-logins.json")
+    }
+
     /// Creates any missing directories, accessible only to the daemon's user.
     pub fn create(&self) -> Result<(), files::Error> {
         let Self {

@@ -87,7 +87,11 @@ pub fn adapter(config: &Config) -> Result<Arc<Adapter>, Error> {
             let fence_marker = protection::fence_marker(&dirs.data_checks());
             let aegis =
                 Aegis::with_stored_trust(settings, credentials, Some(dirs.database_certificates()))
-                    .map_err(Error::Adapter)?;
+                    .map_err(Error::Adapter)?
+                    .with_refusals(refusals(config));
+            let aegis = aegis
+                .with_inventory(database.inventory.clone())
+                .map_err(Error::Adapter)?;
             Adapter::Aegis(aegis.with_files(database.credentials_file.clone(), fence_marker))
         }
         database::Adapter::Http => {
@@ -257,6 +261,12 @@ fn default_pm2_home(user: Option<&str>) -> Option<PathBuf> {
 pub fn port(config: &Config) -> Option<u16> {
     let address = database_endpoint(&config.database.address).ok()?;
     address.rsplit_once(':')?.1.parse().ok()
+}
+
+/// Opens the record of refused logins that all processes of this node share.
+pub(super) fn refusals(config: &Config) -> aegis::Refusals {
+    let file = DataDirectory::of(config).refused_logins();
+    aegis::Refusals::shared(file, port(config).unwrap_or_default())
 }
 
 /// Builds the settings for the built-in supervisor (`run-database`).

@@ -3,10 +3,10 @@
 //! The test logs in, and then requests a data route with the token. A timeout or a rate limit proves
 //! nothing about the login, so it is an `Inconclusive` error and never a `Rejection`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_host::adapter::aegis::Credentials;
+use aegis_updates_host::adapter::aegis::{Credentials, Retry, explain_unavailable};
 use aegis_updates_host::process::systemd::shell_quote;
 use aegis_updates_http_client::{self as http_client, TlsTrust, TrustedCertificates, root_cause};
 use reqwest::redirect::Policy;
@@ -58,19 +58,50 @@ pub enum Inconclusive {
     UnexpectedStatus { url: String, status: u16 },
     #[error("{url} returned no token")]
     NoToken { url: String },
+    #[error("{0}")]
+    NoAdmin(&'static str),
+    #[error(
+        "the login was not sent, because too many have failed and Aegis bans an address at the tenth. Once the \
+         login is correct, delete {}",
+        .record.display()
+    )]
+    TooManyFailures { record: PathBuf },
     #[error("the settings for the database are unusable: {0}")]
     Settings(String),
 }
 
 /// Tests whether the database grants access to its data with these credentials, or without any.
+///
+/// The test counts toward the daemon's limit of failed logins. If it succeeds, the daemon uses a
+/// login again that the database had refused.
 pub async fn test(
-    database: &Database,
+    config: &Config,
     credentials: Option<&Credentials>,
 ) -> Result<Access, Inconclusive> {
-    let probe = Probe::new(database).map_err(Inconclusive::Settings)?;
-    match credentials {
-        Some(credentials) => probe.test_login(credentials).await,
-        None => probe.test_anonymous().await,
+    let probe = Probe::new(&config.database).map_err(Inconclusive::Settings)?;
+    let Some(credentials) = credentials else {
+        return probe.test_anonymous().await;
+    };
+    let refusals = host::refusals(config);
+    refusals.retry(credentials, Retry::Test);
+    let rejection = if refusals.allows(credentials) {
+        let access = probe.test_login(credentials).await?;
+        if access == Access::Granted {
+            return Ok(access);
+        }
+        refusals.add(credentials);
+        Ok(access)
+    } else {
+        let record = DataDirectory::of(config).refused_logins();
+        Err(Inconclusive::TooManyFailures { record })
+    };
+    if matches!(rejection, Ok(Access::Rejected(Rejection::SecondFactor))) {
+        return rejection;
+    }
+    match probe.test_anonymous().await {
+        Ok(Access::Granted) => Ok(Access::Rejected(Rejection::NoUsers)),
+        Err(cause @ Inconclusive::NoAdmin(_)) => Err(cause),
+        _ => rejection,
     }
 }
 
@@ -86,18 +117,16 @@ pub async fn check(config: &Config, config_path: &Path) -> Option<String> {
         Err(error) => return Some(format!("{error}. {enter_login} a login")),
     };
     let file = file.unwrap_or(Path::new("")).display();
-    let mut result = test(&config.database, credentials.as_ref()).await;
+    let mut result = test(config, credentials.as_ref()).await;
     // Until its next restart, the database may present the certificate from before a renewal.
     let stored = DataDirectory::of(config).database_certificates();
     if matches!(result, Err(Inconclusive::Unreachable { .. }))
         && config.database.ca_file.is_some()
         && stored.exists()
     {
-        let database = Database {
-            ca_file: Some(stored),
-            ..config.database.clone()
-        };
-        result = test(&database, credentials.as_ref()).await;
+        let mut config = config.clone();
+        config.database.ca_file = Some(stored);
+        result = test(&config, credentials.as_ref()).await;
     }
     Some(match result {
         Ok(Access::Granted) => return None,
@@ -112,6 +141,9 @@ pub async fn check(config: &Config, config_path: &Path) -> Option<String> {
         Ok(Access::Rejected(rejection)) => format!(
             "the login in {file} does not work: {rejection}. {enter_login} another, or edit that file"
         ),
+        Err(cause @ (Inconclusive::NoAdmin(_) | Inconclusive::TooManyFailures { .. })) => {
+            cause.to_string()
+        }
         Err(cause) => format!("failed to test the login: {cause}. Run this command again later"),
     })
 }
@@ -168,7 +200,13 @@ impl Probe {
         if response.status() == StatusCode::UNAUTHORIZED {
             return Ok(Access::LoginRequired);
         }
-        require_access(&response)
+        let access = require_access(&response);
+        if response.status() == StatusCode::SERVICE_UNAVAILABLE
+            && let Some(cause) = explain_unavailable(&response.bytes().await.map_err(no_response)?)
+        {
+            return Err(Inconclusive::NoAdmin(cause));
+        }
+        access
     }
 
     async fn test_login(&self, credentials: &Credentials) -> Result<Access, Inconclusive> {
@@ -176,10 +214,7 @@ impl Probe {
         let body = json!({ "username": credentials.username, "password": credentials.password });
         let response = send(self.client.post(&url).json(&body)).await?;
         if response.status() == StatusCode::UNAUTHORIZED {
-            return Ok(Access::Rejected(match self.test_anonymous().await {
-                Ok(Access::Granted) => Rejection::NoUsers,
-                _ => Rejection::Refused,
-            }));
+            return Ok(Access::Rejected(Rejection::Refused));
         }
         require_access(&response)?;
         if response.status() == StatusCode::NOT_FOUND {

@@ -1,13 +1,16 @@
 //! Exports what a restart forgets, imports it into the next process, and reports what a crash lost.
 
+use super::questions::run_trial;
 use crate::base::digest::Digest;
 use crate::data::carry::{Export, ExportMode, MemoryState, SETTINGS};
-use crate::data::facts::{Facts, Live};
+use crate::data::facts::{Facts, Files, Live, Trial};
 use crate::data::host::{DataHost, Process};
+use crate::data::reading::{Amount, Loss};
 use crate::data::reasons::Finding;
-use crate::data::records::Records;
+use crate::data::records::{Records, Restart};
 use crate::data::status::{LossCause, LostData};
 use crate::data::unknown::Unknown;
+use crate::data::verification::Verdict;
 
 /// Notices whether the process that held the memory has exited. Returns `None` for a database that
 /// keeps nothing only in memory.
@@ -64,7 +67,11 @@ pub(super) async fn export(
         false => ExportMode::Replace,
     };
     match host.export(mode).await {
-        Ok(exported) => {
+        Ok(mut exported) => {
+            let is_exported = carry.is_import_due && carry.export.secrets > 0;
+            if memory.written_unix_ms.is_some() && !is_exported {
+                exported.left.extend(hidden_by_seal(facts));
+            }
             if mode != ExportMode::Probe {
                 carry.export = exported.export;
                 carry.is_export_partial = !exported.left.is_empty();
@@ -84,6 +91,16 @@ pub(super) async fn export(
         }
         Err(_) => Ok(None),
     }
+}
+
+/// Returns the stored secrets that an operator's rollback puts at risk (R13). A vault that has
+/// started sealed counts as empty, and an older binary may replace it with an empty one.
+fn hidden_by_seal(facts: &Facts) -> Option<Loss> {
+    let (task, live) = (&facts.task, facts.counted()?);
+    let model = live.sealed.iter().find(|model| !live.has_records(model))?;
+    let files = vec!["the sealed vault, unless it is unsealed first".to_owned()];
+    (task.is_rollback && !task.policy.recovery && task.target != facts.writer)
+        .then(|| Loss::new(model, Amount::Files(files)))
 }
 
 /// Gives the running process what its predecessor held, and records what is gone. The caller stores
@@ -127,6 +144,42 @@ pub(super) async fn import(
     Ok(())
 }
 
+/// Lets a node serve with a sealed vault, unless a rollback would unseal it (R12).
+///
+/// An operator can unseal a vault only once clients are let in. The import stays due, so the export
+/// is kept until the vault has been seen to hold every secret.
+pub(super) async fn excuse_sealed(
+    host: &mut impl DataHost,
+    restart: &Restart,
+    binary: Digest,
+    verdict: &mut Verdict,
+) -> Result<(), Unknown> {
+    let is_sealed = |loss: &&Loss| matches!(&loss.amount, Amount::NotServed { why, .. } if *why == Unknown::sealed());
+    let Some(Loss { model, .. }) = verdict.missing.iter().find(is_sealed).cloned() else {
+        return Ok(());
+    };
+    let Restart { origin, task, .. } = restart;
+    if binary != origin.binary && !task.is_rollback && !task.is_irreversible {
+        let Some((copy, _)) = origin.copy.clone() else {
+            return Ok(());
+        };
+        let trial = Trial::new(&Files::Copy(copy), &[origin.binary]);
+        let outcome = match run_trial(host, task, &trial).await {
+            // A killed helper must not blame the release.
+            Err(why @ Unknown::Failed { .. }) => return Err(why),
+            outcome => outcome.unwrap_or_default(),
+        };
+        if !outcome.step(0).is_ok_and(|it| it.sealed.contains(&model)) {
+            return Ok(());
+        }
+    }
+    let Verdict { missing, findings } = verdict;
+    missing.retain(|loss| loss.model != model);
+    findings.retain(|it| !matches!(it, Finding::Lost(lost) if lost.model == model));
+    findings.push(Finding::NotImported(Unknown::sealed()));
+    Ok(())
+}
+
 /// Finds out whether the running process has read its predecessor's secrets from the files.
 async fn settle_loss(
     host: &mut impl DataHost,
@@ -135,7 +188,7 @@ async fn settle_loss(
     memory: MemoryState,
 ) -> Result<(), Unknown> {
     let has_secrets = match host.has_secrets().await {
-        Err(why) if why.is_interruption() => return Err(why),
+        Err(why) if why.is_interruption() || why == Unknown::sealed() => return Err(why),
         answer => answer.ok(),
     };
     let is_kept = match has_secrets {

@@ -9,11 +9,16 @@
 //! Raft majority, `members` enough caught-up voters, `databases` enough healthy databases, and
 //! `outsiders` no other node that is unhealthy or unknown.
 
+use std::sync::Arc;
+
 use super::fixture::{Fixture, name};
 use crate::base::duration::Millis;
 use crate::base::limits::{HEALTH_AGE_MAX, QUORUM_ACK_AGE_MAX};
+use crate::data::carry::AWAITS_UNSEALING;
 use crate::fleet::view::{Host, Liveness};
+use crate::plans::gates::Gate;
 use crate::plans::progress::Status;
+use crate::plans::spec::Kind;
 use crate::state_machine::commands::{Change, Command, Purpose};
 
 #[test]
@@ -31,6 +36,29 @@ fn healthy_cluster_grants_first_follower_with_evidence() {
         health_by_node,
         [(&name(1), true), (&name(2), true), (&name(3), true)]
     );
+}
+
+#[test]
+fn sealed_vault_on_another_node_blocks_all_but_a_rollback() {
+    for (sealed, kind, overridden, is_blocked) in [
+        (3, Kind::Update, None, true),
+        (3, Kind::Restart, None, true),
+        (3, Kind::Rollback, None, false),
+        (3, Kind::Update, Some(Gate::Outsiders), false),
+        (2, Kind::Update, None, false),
+    ] {
+        let mut fixture = Fixture::with_nodes(3);
+        let Liveness::Recent { sample, .. } = &mut fixture.host(sealed).liveness else {
+            panic!("the host should have a recent sample");
+        };
+        Arc::make_mut(sample).remarks.problem = Some(AWAITS_UNSEALING.to_owned());
+        let (mut plan, node) = (fixture.plan().clone(), fixture.node(2).clone());
+        plan.kind = kind;
+        plan.overridden.extend(overridden);
+        let blocked =
+            crate::decision::gates::for_update(&fixture.state, &fixture.view, &plan, &node);
+        assert_eq!(!blocked.is_empty(), is_blocked, "{kind:?}: {blocked:?}");
+    }
 }
 
 #[test]

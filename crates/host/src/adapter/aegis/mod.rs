@@ -6,20 +6,22 @@
 //! what Aegis reports about leadership.
 
 pub mod count;
+mod credentials;
 pub mod documents;
+mod login;
 pub(crate) mod shield;
+#[cfg(test)]
+mod stub_tests;
 pub(crate) mod survey;
+mod transport;
 mod values;
 pub(crate) mod vault;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::UdpSocket;
-use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use aegis_updates_core::access::secret::Secret;
 use aegis_updates_core::base::limits::DATABASE_BACKUP_MAX;
 use aegis_updates_http_client::TlsTrust;
 use futures_util::future::join_all;
@@ -27,8 +29,10 @@ use reqwest::{Client, Method, RequestBuilder, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+pub use self::credentials::Credentials;
+use self::login::Login;
+pub use self::login::refusals::{Refusals, Retry};
 use super::ca_file::{CaFile, Server};
-use super::reloaded::Reloaded;
 use super::request::BufferedResponse;
 use super::{Error, HealthSample, Peer, PeerView, Probe, RejoinEvidence, request};
 use crate::adapter::{FENCE_SOURCE, FENCE_SOURCE_V6};
@@ -37,6 +41,8 @@ use crate::adapter::{FENCE_SOURCE, FENCE_SOURCE_V6};
 pub(crate) const TRIAL_USER: &str = "aegis-updates-trial";
 /// The server's error message if an encrypted backup is requested but it has no key.
 const NO_ENCRYPTION_KEY_MESSAGE: &str = "AEGIS_ENCRYPTION_KEY environment variable not set";
+const BLOCKED_MESSAGE: &str = "HTTP status 403: Aegis's shield blocks this host's address, for example after \
+    failed logins. Add the address to the shield's allowlist";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -57,46 +63,11 @@ pub struct Settings {
     pub rejoin_evidence: RejoinEvidence,
 }
 
-/// A database login. `Debug` hides both fields.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Credentials {
-    pub username: String,
-    pub password: String,
-}
-
-impl Credentials {
-    /// Reads a file with two lines: the user name and the password. Blocking.
-    pub fn from_file(path: &Path) -> Result<Self, Error> {
-        let invalid = |why: String| Error::Credentials {
-            path: path.to_owned(),
-            why,
-        };
-        let text = crate::storage::files::read_text(path)
-            .map_err(|error| invalid(format!("cannot be read: {error}")))?;
-        let mut lines = text.lines();
-        match (lines.next(), lines.next(), lines.next()) {
-            (Some(username), Some(password), None) if !username.is_empty() => Ok(Self {
-                username: username.to_owned(),
-                password: password.to_owned(),
-            }),
-            _ => Err(invalid(
-                "must have two lines: the user name and the password".to_owned(),
-            )),
-        }
-    }
-}
-
-impl fmt::Debug for Credentials {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Credentials(hidden)")
-    }
-}
-
 /// A client for the local Aegis server and its peers.
 #[derive(Debug)]
 pub struct Aegis {
     settings: Settings,
-    login: Mutex<Option<Reloaded<Credentials>>>,
+    login: Login,
     ca_file: Option<CaFile>,
     /// While this file exists, the host refuses the server's clients. For a server on an IPv6
     /// address, the file has the extension `v6`.
@@ -109,8 +80,8 @@ pub struct Aegis {
     peer_client: Client,
     /// The arguments for the test run of a new binary.
     probe_arguments: Vec<String>,
-    /// Login tokens by address, because each node issues its own.
-    tokens: Mutex<BTreeMap<String, Secret>>,
+    /// The models that the operator has added to the built-in ones.
+    inventory: BTreeMap<String, super::http::Counter>,
 }
 
 impl Aegis {
@@ -157,23 +128,29 @@ impl Aegis {
             // Aegis has no `--version`. Printing the help also proves that the binary runs on this
             // host.
             probe_arguments: vec!["--help".to_owned()],
-            tokens: Mutex::default(),
             settings,
-            login: Mutex::new(credentials.map(Reloaded::new)),
+            login: Login::new(credentials),
             ca_file,
             fence_marker: None,
+            inventory: BTreeMap::new(),
         })
     }
 
     /// Sets the host's files that the client follows while it runs.
     pub fn with_files(self, credentials_file: Option<PathBuf>, fence_marker: PathBuf) -> Self {
-        if let (Some(login), Some(path)) = (self.login().as_mut(), credentials_file) {
-            login.follow(path, Credentials::from_file);
+        if let Some(path) = credentials_file {
+            self.login.follow(path);
         }
         Self {
             fence_marker: Some(fence_marker),
             ..self
         }
+    }
+
+    /// Sets where the logins that the local server refuses are recorded.
+    pub fn with_refusals(self, refusals: Refusals) -> Self {
+        self.login.set_refusals(refusals);
+        self
     }
 
     /// Stores the certificates that last worked. A trial must not call this, because its server may
@@ -189,20 +166,12 @@ impl Aegis {
     /// Makes the next request log in. A session outlives a change of the password, so it does not
     /// show that the login works.
     pub fn forget_session(&self) {
-        self.tokens().remove(&self.settings.address);
+        self.login.forget_session();
     }
 
-    fn login(&self) -> MutexGuard<'_, Option<Reloaded<Credentials>>> {
-        self.login.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn credentials(&self) -> Option<Credentials> {
-        self.login().as_ref().map(|it| it.working().clone())
-    }
-
-    /// Replaces the login, and stops following its file.
-    pub(super) fn set_credentials(&self, credentials: Option<Credentials>) {
-        *self.login() = credentials.map(Reloaded::new);
+    /// Lets a plan send a refused login once more, because the server's password may have changed.
+    pub fn retry_login(&self) {
+        self.login.retry(Retry::Plan);
     }
 
     fn client_for(&self, address: &str) -> &Client {
@@ -238,7 +207,8 @@ impl Aegis {
         self.probe_at(&self.settings.address).await
     }
 
-    /// Checks the health of another node's database. Returns `None` if its certificate is not trusted.
+    /// Checks the health of another node's database. Returns `None` if its certificate is not trusted,
+    /// or if it blocks this host.
     pub async fn health_of(&self, peer: &Peer) -> Option<HealthSample> {
         let probe = self.probe_at(&peer.address).await;
         (!probe.is_access_refused).then_some(probe.health)
@@ -265,7 +235,7 @@ impl Aegis {
     /// Whether `peer` has accepted a login. An Aegis that has users rejects its peers' heartbeats,
     /// because they carry no token.
     pub(super) fn rejects_heartbeats(&self, peer: &Peer) -> bool {
-        self.tokens().contains_key(&peer.address)
+        self.login.has_session_at(&peer.address)
     }
 
     /// Returns this node's entry in the member list of `peer`, or `None` if it is not listed.
@@ -355,111 +325,19 @@ impl Aegis {
         }
     }
 
-    async fn send(
-        &self,
-        method: Method,
-        address: &str,
-        path: &str,
-    ) -> Result<BufferedResponse, Error> {
-        self.send_with(method, address, path, |request| request)
-            .await
-    }
-
-    /// Sends a request, after letting the closure customize it. Logs in first if credentials are
-    /// configured, and logs in again once if the cached token is rejected or the file has changed.
-    async fn send_with(
-        &self,
-        method: Method,
-        address: &str,
-        path: &str,
-        customize: impl Fn(RequestBuilder) -> RequestBuilder,
-    ) -> Result<BufferedResponse, Error> {
-        let url = self.url(address, path);
-        let request = |token: Option<&Secret>| {
-            let request = customize(self.client_for(address).request(method.clone(), &url));
-            let request = match token {
-                Some(token) => request.bearer_auth(token.reveal()),
-                None => request,
-            };
-            request::send(request, &url)
-        };
-        let is_local = address == self.settings.address;
-        let Some(has_changed) = self.login().as_mut().map(|it| is_local && it.refresh()) else {
-            return request(None).await;
-        };
-        let cached = self.tokens().get(address).cloned();
-        if let Some(token) = cached.filter(|_| !has_changed) {
-            let response = request(Some(&token)).await?;
-            if response.status != StatusCode::UNAUTHORIZED {
-                return Ok(response);
-            }
-        }
-        let token = self.log_in(address).await?;
-        self.tokens().insert(address.to_owned(), token.clone());
-        request(Some(&token)).await
-    }
-
-    /// Logs in with the file's credentials or, if they are refused, with those that last worked.
-    async fn log_in(&self, address: &str) -> Result<Secret, Error> {
-        let candidates = self.login().as_mut().map(Reloaded::candidates);
-        let mut refusal = Error::Unsupported {
-            what: "be logged in to without credentials",
-        };
-        for credentials in candidates.unwrap_or_default() {
-            match self.request_token(address, &credentials).await {
-                Ok(token) => {
-                    // Each node has its own users, so a peer confirms nothing.
-                    if address == self.settings.address
-                        && let Some(login) = self.login().as_mut()
-                    {
-                        login.confirm(credentials);
-                    }
-                    return Ok(token);
-                }
-                Err(
-                    error @ Error::LoginRefused {
-                        status: 200 | 401, ..
-                    },
-                ) => refusal = error,
-                Err(error) => return Err(error),
-            }
-        }
-        Err(refusal)
-    }
-
-    async fn request_token(
-        &self,
-        address: &str,
-        credentials: &Credentials,
-    ) -> Result<Secret, Error> {
-        let url = self.url(address, "/api/v1/auth/login");
-        let body = json!({ "username": credentials.username, "password": credentials.password });
-        let response = request::send(
-            count::with_count_options(self.client_for(address).post(&url)).json(&body),
-            &url,
-        )
-        .await?;
-        // The token of a user with a second factor opens no route.
-        if !response.status.is_success() || response.json()?["requires_mfa"] == true {
-            return Err(Error::LoginRefused {
-                url,
-                status: response.status.as_u16(),
-            });
-        }
-        let token = response.json()?["token"].as_str().map(Secret::from);
-        token.ok_or_else(|| Error::InvalidResponse {
-            url,
-            why: "the token is missing".to_owned(),
-        })
-    }
-
     fn url(&self, address: &str, path: &str) -> String {
         format!("{}://{address}{path}", self.scheme)
     }
+}
 
-    fn tokens(&self) -> MutexGuard<'_, BTreeMap<String, Secret>> {
-        self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+/// Explains the body of a 503 if it means that the server has no users. From 0.3.1, such a server
+/// is healthy but serves no data.
+pub fn explain_unavailable(body: &[u8]) -> Option<&'static str> {
+    let has_no_admin = String::from_utf8_lossy(body).contains("AEGIS_ADMIN_USERNAME");
+    has_no_admin.then_some(
+        "Aegis has no admin user. Restart it with AEGIS_OPEN_BOOTSTRAP=true, or with AEGIS_ADMIN_USERNAME and \
+         AEGIS_ADMIN_PASSWORD, which ends replication",
+    )
 }
 
 /// Checks an Aegis `/health` URL, which needs no login.
@@ -469,7 +347,14 @@ pub async fn check_health(client: &Client, url: &str) -> HealthSample {
 
 async fn probe_health(client: &Client, url: &str, ca_file: Option<&CaFile>) -> Probe {
     let response = request::send(client.get(url), url).await;
-    if let Some(why) = response.as_ref().err().and_then(|it| ca_file?.explain(it)) {
+    let refusal = match &response {
+        // Only the shield refuses this route, and it still admits clients from other addresses.
+        Ok(response) => {
+            (response.status == StatusCode::FORBIDDEN).then(|| BLOCKED_MESSAGE.to_owned())
+        }
+        Err(error) => ca_file.and_then(|it| it.explain(error)),
+    };
+    if let Some(why) = refusal {
         return Probe {
             is_access_refused: true,
             ..Probe::from_health(HealthSample::unhealthy(why), true)
@@ -534,52 +419,10 @@ mod tests {
     }
 
     #[test]
-    fn debug_output_hides_password_and_tokens() {
-        let settings = Settings {
-            address: "127.0.0.1:1".to_owned(),
-            node_id: "node-1".to_owned(),
-            timeout: Duration::from_secs(1),
-            ca_file: None,
-            tls_name: None,
-            rejoin_evidence: RejoinEvidence::Peers,
-            advertised: Default::default(),
-        };
-        let credentials = Credentials {
-            username: "admin".to_owned(),
-            password: "pass-word".to_owned(),
-        };
-        let aegis = Aegis::new(settings, Some(credentials)).unwrap();
-        let token = Secret::from("tok-en");
-        aegis.tokens().insert("127.0.0.1:1".to_owned(), token);
-        let debug_text = format!("{aegis:?}");
-        assert!(debug_text.contains("127.0.0.1:1"), "{debug_text}");
-        assert!(!debug_text.contains("pass-word") && !debug_text.contains("tok-en"));
-    }
-
-    #[test]
     fn node_id_must_be_a_single_path_segment() {
         for bad in ["", "..", "a/b", "a b", "a%2fb", "a?b"] {
             assert!(!is_path_segment(bad), "{bad}");
         }
         assert!(is_path_segment("node-1.example_org"));
-    }
-
-    #[test]
-    fn credentials_file_needs_two_lines_and_stays_secret() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("user");
-        std::fs::write(&path, "\u{feff}admin\r\ncorrect horse battery\n").unwrap();
-        let credentials = Credentials::from_file(&path).unwrap();
-        assert_eq!(credentials.username, "admin");
-        assert_eq!(credentials.password, "correct horse battery");
-        assert!(!format!("{credentials:?}").contains("horse"));
-        for bad in ["", "admin\n", "a\nb\nc\n", "\npassword\n"] {
-            std::fs::write(&path, bad).unwrap();
-            let error = Credentials::from_file(&path).unwrap_err().to_string();
-            assert!(
-                error.contains("two lines") && !error.contains("password\n"),
-                "{error}"
-            );
-        }
     }
 }

@@ -72,6 +72,15 @@ impl Aegis {
             .map_err(|_| bad_response("the response has no secret_count".to_owned()))
     }
 
+    /// Whether the vault holds anything. A vault that has started sealed does not reveal that.
+    pub async fn has_secrets(&self) -> Result<bool, Unknown> {
+        let status = self.vault_status().await?;
+        match status.secret_count + status.transit_key_count {
+            0 if status.sealed => Err(Unknown::sealed()),
+            count => Ok(count > 0),
+        }
+    }
+
     /// Reads up to `limit` secrets.
     pub async fn read_secrets(&self, limit: usize) -> Result<Secrets, Unknown> {
         // The import will have to log in.
@@ -102,7 +111,7 @@ impl Aegis {
     /// Writes the secrets that the server lacks, and reads each one back.
     pub async fn import_secrets(&self, secrets: &Secrets) -> Result<(), Unknown> {
         if self.vault_status().await?.sealed {
-            return Err(sealed());
+            return Err(Unknown::sealed());
         }
         for (name, value) in &secrets.0 {
             if self.read_secret(name).await?.is_some() {
@@ -156,10 +165,6 @@ impl Aegis {
             why
         })
     }
-}
-
-pub fn sealed() -> Unknown {
-    bad_response("the vault is sealed".to_owned())
 }
 
 #[cfg(test)]

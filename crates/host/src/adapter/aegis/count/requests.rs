@@ -4,9 +4,12 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use aegis_updates_core::data::unknown::Unknown;
-use reqwest::{Method, RequestBuilder, Response};
+use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde_json::Value;
 
+use crate::adapter::aegis::explain_unavailable;
+use crate::adapter::aegis::transport::Endpoint;
+use crate::adapter::request::{self, BufferedResponse};
 use crate::adapter::{Aegis, Error};
 
 /// A count can wait for a lock while the server saves a large model, and a login hashes a password.
@@ -20,7 +23,7 @@ const BULK_TIMEOUT: Duration = Duration::from_secs(300);
 /// peers does not set it. The daemon's requests rotate through an address range that is reserved
 /// for documentation. They therefore do not use up the peers' allowance, and rarely reach the limit
 /// themselves. The addresses appear in no example, because the shield refuses one that an operator
-/// has blocked.
+/// has blocked. After 0.6.0, Aegis honors the header only from a trusted proxy, such as loopback.
 pub(crate) fn next_forwarded_for() -> String {
     static NEXT: AtomicU8 = AtomicU8::new(0);
     format!(
@@ -34,7 +37,7 @@ impl Aegis {
         let response = self
             .send_with(Method::GET, address, path, with_count_options)
             .await;
-        let body = response.and_then(|response| response.require_success()?.json());
+        let body = response.and_then(parse);
         body.map_err(|error| self.unknown(error))
     }
 
@@ -53,7 +56,7 @@ impl Aegis {
             .send_with(method, &self.settings.address, path, customize)
             .await;
         response
-            .and_then(|it| it.require_success()?.json())
+            .and_then(parse)
             .map_err(|error| self.unknown_for_route(error))
     }
 
@@ -75,38 +78,84 @@ impl Aegis {
         }
     }
 
-    fn unknown(&self, error: Error) -> Unknown {
-        error.into_unknown(self.credentials().is_some())
+    pub(super) fn unknown(&self, error: Error) -> Unknown {
+        error.into_unknown(self.login.has_credentials())
     }
 
-    /// Sends the request without reading the response body. An earlier request has logged in.
+    /// Returns the status of a GET request without a login.
+    pub(super) async fn anonymous_status(&self, path: &str) -> Result<StatusCode, Error> {
+        let endpoint = self.endpoint(&self.settings.address);
+        let response = endpoint
+            .send(&Method::GET, path, with_count_options)
+            .await?;
+        Ok(response.status())
+    }
+
+    /// Sends the request without reading the response body.
     pub(super) async fn send_streaming(
         &self,
         path: &str,
         body: Option<&Value>,
     ) -> Result<Response, Error> {
-        let address = &self.settings.address;
-        let (client, url) = (self.client_for(address), self.url(address, path));
-        let mut request = match body {
-            Some(body) => client.post(&url).json(body),
-            None => client.get(&url),
+        self.stream_from(self.endpoint(&self.settings.address), path, body)
+            .await
+    }
+
+    /// Like `send_streaming`, but returns a 429 instead of waiting.
+    pub(super) async fn send_streaming_once(
+        &self,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Response, Error> {
+        let mut endpoint = self.endpoint(&self.settings.address);
+        endpoint.pauses_max = 0;
+        self.stream_from(endpoint, path, body).await
+    }
+
+    async fn stream_from(
+        &self,
+        endpoint: Endpoint,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Response, Error> {
+        let customize = |request| {
+            let request = with_count_options(request).timeout(BULK_TIMEOUT);
+            match body {
+                Some(body) => request.json(body),
+                None => request,
+            }
         };
-        if let Some(token) = self.tokens().get(address) {
-            request = request.bearer_auth(token.reveal());
+        let method = body.map_or(Method::GET, |_| Method::POST);
+        let response = self
+            .send_logged_in(&endpoint, method, path, customize)
+            .await?;
+        if response.status().is_success() {
+            return Ok(response);
         }
-        let sent = with_count_options(request).timeout(BULK_TIMEOUT).send();
-        let response = sent.await.map_err(|source| Error::NoResponse {
-            url: url.clone(),
-            source: source.without_url(),
-        })?;
-        match response.status() {
-            status if status.is_success() => Ok(response),
-            status => Err(Error::UnexpectedStatus {
-                url,
-                status: status.as_u16(),
-                quote: String::new(),
-            }),
-        }
+        Err(refusal(request::read(response, &endpoint.url(path)).await?))
+    }
+}
+
+fn parse(response: BufferedResponse) -> Result<Value, Error> {
+    if response.status.is_success() {
+        response.json()
+    } else {
+        Err(refusal(response))
+    }
+}
+
+/// Describes an unsuccessful response. It never quotes the body, which can hold records or secrets.
+fn refusal(response: BufferedResponse) -> Error {
+    let status = response.status.as_u16();
+    let cause = match status {
+        403 => Some("check that the user in `database.credentials_file` is an admin"),
+        503 => explain_unavailable(&response.body),
+        _ => None,
+    };
+    Error::UnexpectedStatus {
+        url: response.url,
+        status,
+        quote: cause.unwrap_or_default().to_owned(),
     }
 }
 

@@ -3,6 +3,7 @@
 //! file.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use aegis_updates_core::data::fingerprint::Fingerprint;
 use aegis_updates_core::data::reading::{Count, Items, Reading};
@@ -10,6 +11,7 @@ use aegis_updates_core::data::unknown::Unknown;
 use futures_util::future::try_join_all;
 use reqwest::{Method, Response};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::models::{DOCUMENTS, SERIES};
@@ -20,6 +22,8 @@ use crate::adapter::{Aegis, Error, json_stream};
 
 /// A point up to this age stays in the response throughout a trial or a restart.
 const WINDOW_SECONDS: u64 = 20 * 60 * 60;
+/// The period that a query without a range returns.
+const DAY_SECONDS: u64 = 24 * 60 * 60;
 const CONCURRENT_QUERIES: usize = 4;
 
 #[derive(Deserialize)]
@@ -100,27 +104,26 @@ impl Aegis {
     ) -> Result<Fingerprint, Unknown> {
         let until = until_unix_ms / 1000;
         let window = until.saturating_sub(WINDOW_SECONDS)..until;
-        let add = move |points: &mut Fingerprint, series: Value| {
+        let period = window.clone();
+        let add = move |points: &mut Fingerprint, series: Value, part: &Range<u64>| {
+            // Later versions return a point that was written twice only once.
+            let mut seen = BTreeSet::new();
             for point in series["points"].as_array().into_iter().flatten() {
-                if point["timestamp"]
-                    .as_u64()
-                    .is_some_and(|at| window.contains(&at))
+                if let Some(at) = point["timestamp"].as_u64()
+                    && window.contains(&at)
+                    && part.contains(&at)
+                    && seen.insert((at, point["value"].as_f64().map(f64::to_bits)))
                 {
                     points.add([&series["tags"], &point["timestamp"], &point["value"]]);
                 }
             }
         };
-        json_stream::fold(
-            self.query_metric(name).await?,
-            "series",
-            Fingerprint::default(),
-            add,
-        )
-        .await
+        self.fold_metric(name, period, Fingerprint::default(), add)
+            .await
     }
 
     async fn registered_metrics(&self) -> Result<BTreeSet<String>, Unknown> {
-        let Value::Array(metrics) = self.call(Method::GET, SERIES.url, None).await? else {
+        let Value::Array(metrics) = self.call(Method::GET, SERIES.url(), None).await? else {
             return Err(bad_response(
                 "the response does not list metrics".to_owned(),
             ));
@@ -139,20 +142,74 @@ impl Aegis {
             oldest: u64::MAX,
             newest: 0,
         };
-        let add = move |span: &mut Span, series: Series| {
-            for Point { timestamp } in series.points {
+        let add = move |span: &mut Span, series: Series, part: &Range<u64>| {
+            let timestamps = series.points.iter().map(|it| it.timestamp);
+            for timestamp in timestamps.filter(|at| part.contains(at)) {
                 span.count += 1;
                 span.recent += u64::from(timestamp.saturating_add(WINDOW_SECONDS) > unix_ms / 1000);
                 span.oldest = span.oldest.min(timestamp);
                 span.newest = span.newest.max(timestamp);
             }
         };
-        json_stream::fold(self.query_metric(name).await?, "series", empty, add).await
+        let end = unix_ms / 1000 + 1;
+        self.fold_metric(name, end.saturating_sub(DAY_SECONDS)..end, empty, add)
+            .await
     }
 
-    async fn query_metric(&self, name: &str) -> Result<Response, Unknown> {
-        self.stream("/api/v1/timeseries/query", Some(&json!({ "metric": name })))
+    /// Passes each series of a metric to `add`, with the seconds whose points it must take.
+    ///
+    /// Up to 0.3.0, a query ignores its range and returns the whole day. `period` is therefore
+    /// requested in parts only after the server has refused a response as too large.
+    async fn fold_metric<T: DeserializeOwned, S: Send + 'static>(
+        &self,
+        name: &str,
+        period: Range<u64>,
+        mut state: S,
+        add: impl Fn(&mut S, T, &Range<u64>) + Clone + Send + 'static,
+    ) -> Result<S, Unknown> {
+        let mut parts = vec![None];
+        while let Some(part) = parts.pop() {
+            if let Some(response) = self.query_metric(name, part.as_ref()).await? {
+                let (add, part) = (add.clone(), part.unwrap_or(0..u64::MAX));
+                let add = move |state: &mut S, series| add(state, series, &part);
+                state = json_stream::fold(response, "series", state, add).await?;
+                continue;
+            }
+            let Range { start, end } = part.unwrap_or_else(|| period.clone());
+            let middle = start.midpoint(end);
+            if middle == start {
+                return Err(bad_response(format!(
+                    "a query for one second of {name} has too many points; raise AEGIS_TS_MAX_QUERY_POINTS"
+                )));
+            }
+            parts.extend([Some(middle..end), Some(start..middle)]);
+        }
+        Ok(state)
+    }
+
+    /// Returns `None` if the response would be too large.
+    async fn query_metric(
+        &self,
+        name: &str,
+        seconds: Option<&Range<u64>>,
+    ) -> Result<Option<Response>, Unknown> {
+        let query = match seconds {
+            Some(Range { start, end }) => json!({ "metric": name, "start": start, "end": end }),
+            None => json!({ "metric": name }),
+        };
+        match self
+            .send_streaming("/api/v1/timeseries/query", Some(&query))
             .await
+        {
+            Ok(response) => Ok(Some(response)),
+            Err(Error::UnexpectedStatus { status: 413, .. }) => Ok(None),
+            // The metrics have been listed, so the server is only short of slots for queries.
+            Err(error @ Error::UnexpectedStatus { status: 503, .. }) => {
+                let detail = error.to_string();
+                Err(Unknown::NoResponse { detail })
+            }
+            Err(error) => Err(self.unknown(error)),
+        }
     }
 
     /// Whether the binary has the route that recompresses blocks, and therefore reads them. No query

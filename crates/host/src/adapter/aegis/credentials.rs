@@ -1,0 +1,65 @@
+//! A user name and password, and the file that holds them.
+
+use std::fmt;
+use std::path::Path;
+
+use crate::adapter::Error;
+
+/// A database login. `Debug` hides both fields.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Credentials {
+    pub username: String,
+    pub password: String,
+}
+
+impl Credentials {
+    /// Reads a file with two lines: the user name and the password. Blocking.
+    pub fn from_file(path: &Path) -> Result<Self, Error> {
+        let invalid = |why: String| Error::Credentials {
+            path: path.to_owned(),
+            why,
+        };
+        let text = crate::storage::files::read_text(path)
+            .map_err(|error| invalid(format!("cannot be read: {error}")))?;
+        let mut lines = text.lines();
+        match (lines.next(), lines.next(), lines.next()) {
+            (Some(username), Some(password), None) if !username.is_empty() => Ok(Self {
+                username: username.to_owned(),
+                password: password.to_owned(),
+            }),
+            _ => Err(invalid(
+                "must have two lines: the user name and the password".to_owned(),
+            )),
+        }
+    }
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Credentials(hidden)")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_file_needs_two_lines_and_stays_secret() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("user");
+        std::fs::write(&path, "\u{feff}admin\r\ncorrect horse battery\n").unwrap();
+        let credentials = Credentials::from_file(&path).unwrap();
+        assert_eq!(credentials.username, "admin");
+        assert_eq!(credentials.password, "correct horse battery");
+        assert!(!format!("{credentials:?}").contains("horse"));
+        for bad in ["", "admin\n", "a\nb\nc\n", "\npassword\n"] {
+            std::fs::write(&path, bad).unwrap();
+            let error = Credentials::from_file(&path).unwrap_err().to_string();
+            assert!(
+                error.contains("two lines") && !error.contains("password\n"),
+                "{error}"
+            );
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! Logs in to the local server and its peers, and keeps their sessions.
+//!
+//! The login follows its file (R14). `refusals` limits the failed attempts, and `trial` chooses the
+//! login for a server on a scratch copy.
+
+pub(super) mod refusals;
+mod trial;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use aegis_updates_core::access::secret::Secret;
+use reqwest::Method;
+use serde_json::json;
+
+use self::refusals::{Refusals, Retry};
+use super::Credentials;
+use super::count::with_count_options;
+use super::transport::Endpoint;
+use crate::adapter::reloaded::Reloaded;
+use crate::adapter::{Error, request};
+
+const LOGIN_PATH: &str = "/api/v1/auth/login";
+
+/// The credentials and sessions of one client. Clones share them.
+#[derive(Debug, Clone)]
+pub(super) struct Login(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    configured: Option<Reloaded<Credentials>>,
+    /// The logins of a trial, which replace the configured one.
+    trial: Option<Vec<Credentials>>,
+    local: Arc<Session>,
+    /// By address. Each node has its own users and tokens.
+    peers: BTreeMap<String, Arc<Session>>,
+}
+
+#[derive(Debug, Default)]
+struct Session {
+    token: Mutex<Option<Secret>>,
+    refusals: Refusals,
+    /// Held during a login, so that concurrent requests cause only one.
+    attempt: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Login {
+    pub fn new(credentials: Option<Credentials>) -> Self {
+        Self(Arc::new(Mutex::new(State {
+            configured: credentials.map(Reloaded::new),
+            ..State::default()
+        })))
+    }
+
+    pub fn follow(&self, file: PathBuf) {
+        if let Some(configured) = &mut lock(&self.0).configured {
+            configured.follow(file, Credentials::from_file);
+        }
+    }
+
+    pub fn set_refusals(&self, refusals: Refusals) {
+        lock(&self.0).local = Arc::new(Session {
+            refusals,
+            ..Session::default()
+        });
+    }
+
+    /// Switches to a new server in a sandbox, whose refusals do not count against the live one.
+    /// Without an `administrator`, requests are anonymous.
+    pub fn begin_trial(&self, administrator: Option<Credentials>) {
+        let mut state = lock(&self.0);
+        let configured = state.configured.as_ref().map(|it| it.working().clone());
+        let logins = administrator.map(|it| configured.into_iter().chain([it]).collect());
+        (state.trial, state.local) = (Some(logins.unwrap_or_default()), Arc::default());
+    }
+
+    pub fn has_credentials(&self) -> bool {
+        !lock(&self.0).candidates().is_empty()
+    }
+
+    pub fn has_session_at(&self, peer: &str) -> bool {
+        let session = lock(&self.0).peers.get(peer).cloned();
+        session.is_some_and(|it| lock(&it.token).is_some())
+    }
+
+    pub fn forget_session(&self) {
+        *lock(&lock(&self.0).local.token) = None;
+    }
+
+    /// Allows the file's login again, if the local server has refused it.
+    pub fn retry(&self, reason: Retry) {
+        let mut state = lock(&self.0);
+        if let Some(latest) = state.candidates().first() {
+            state.local.refusals.retry(latest, reason);
+        }
+    }
+
+    /// Returns the token for a request, or `None` without credentials. Logs in if there is no
+    /// session, or if the server has `rejected` its token.
+    pub async fn token(
+        &self,
+        endpoint: &Endpoint,
+        rejected: Option<&Secret>,
+    ) -> Result<Option<Secret>, Error> {
+        if !self.has_credentials() {
+            return Ok(None);
+        }
+        let session = lock(&self.0).session(endpoint);
+        let attempt = session.attempt.clone().lock_owned().await;
+        lock(&session.token).take_if(|it| Some(it.reveal()) == rejected.map(Secret::reveal));
+        if let Some(token) = lock(&session.token).clone() {
+            return Ok(Some(token));
+        }
+        // The server counts a failure even if the caller stops waiting, so the login runs to its end.
+        let (login, target) = (self.clone(), endpoint.clone());
+        let task = tokio::spawn(async move {
+            let _attempt = attempt;
+            let token = login.log_in(&target, &session.refusals).await?;
+            *lock(&session.token) = Some(token.clone());
+            Ok(Some(token))
+        });
+        task.await.map_err(|error| Error::InvalidResponse {
+            url: endpoint.url(LOGIN_PATH),
+            why: error.to_string(),
+        })?
+    }
+
+    /// Logs in with the file's credentials or, if they are refused, with those that last worked.
+    async fn log_in(&self, endpoint: &Endpoint, refusals: &Refusals) -> Result<Secret, Error> {
+        let mut candidates = lock(&self.0).candidates();
+        if endpoint.peer.is_some() {
+            let local = lock(&self.0).local.clone();
+            candidates.retain(|it| local.refusals.allows(it));
+        }
+        let mut status = 401;
+        while let Some(index) = candidates.iter().position(|it| refusals.allows(it)) {
+            let credentials = candidates.remove(index);
+            match request_token(endpoint, &credentials).await {
+                Ok(token) => {
+                    if endpoint.peer.is_none() {
+                        lock(&self.0).confirm(credentials);
+                    }
+                    return Ok(token);
+                }
+                Err(Error::LoginRefused {
+                    status: refusal @ (200 | 401),
+                    ..
+                }) => status = refusal,
+                Err(error) => return Err(error),
+            }
+            refusals.add(&credentials);
+            // The previous password has stopped working, so the server may now have the file's.
+            if index > 0 {
+                refusals.retry(&candidates[0], Retry::Change);
+            }
+        }
+        let url = endpoint.url(LOGIN_PATH);
+        Err(Error::LoginRefused { url, status })
+    }
+}
+
+impl State {
+    /// Returns the logins to try, in order. A change of the file ends the local session.
+    fn candidates(&mut self) -> Vec<Credentials> {
+        let (None, Some(configured)) = (&self.trial, &mut self.configured) else {
+            return self.trial.clone().unwrap_or_default();
+        };
+        let earlier = configured.latest().clone();
+        let candidates = configured.candidates();
+        if candidates[0] != earlier {
+            *lock(&self.local.token) = None;
+            self.local.refusals.retry(&candidates[0], Retry::Change);
+        }
+        candidates
+    }
+
+    fn confirm(&mut self, credentials: Credentials) {
+        if let (None, Some(configured)) = (&self.trial, &mut self.configured) {
+            configured.confirm(credentials);
+        }
+    }
+
+    fn session(&mut self, endpoint: &Endpoint) -> Arc<Session> {
+        match &endpoint.peer {
+            Some(address) => self.peers.entry(address.clone()).or_default().clone(),
+            None => self.local.clone(),
+        }
+    }
+}
+
+async fn request_token(endpoint: &Endpoint, credentials: &Credentials) -> Result<Secret, Error> {
+    let url = endpoint.url(LOGIN_PATH);
+    let body = json!({ "username": credentials.username, "password": credentials.password });
+    let customize = |request| with_count_options(request).json(&body);
+    let response = endpoint.send(&Method::POST, LOGIN_PATH, customize).await?;
+    let response = request::read(response, &url).await?;
+    // The token of a user with a second factor opens no route.
+    if !response.status.is_success() || response.json()?["requires_mfa"] == true {
+        let status = response.status.as_u16();
+        return Err(Error::LoginRefused { url, status });
+    }
+    let token = response.json()?["token"].as_str().map(Secret::from);
+    token.ok_or_else(|| Error::InvalidResponse {
+        url,
+        why: "the token is missing".to_owned(),
+    })
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
