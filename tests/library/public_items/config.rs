@@ -6,8 +6,8 @@ use std::num::NonZeroUsize;
 
 use aegis_updates::cli::{ConfigVerb, Exit};
 use aegis_updates::config::database::{
-    Adapter, Commands, Condition, Counter, Endpoint, Http, Manager, MemberPointers, RejoinEvidence,
-    StopSignal,
+    Adapter, Commands, Condition, Counter, Endpoint, Http, Listing, Manager, MemberPointers,
+    RejoinEvidence, StopSignal,
 };
 use aegis_updates::config::load::Error;
 use aegis_updates::config::*;
@@ -42,7 +42,7 @@ fields! {
         data_dir: Option<PathBuf>, user: Option<String>, open_files: Option<u64>, log: PathBuf,
         credentials_file: Option<PathBuf>, ca_file: Option<PathBuf>, tls_name: Option<String>, timeout: _,
         rejoin_evidence: RejoinEvidence, http: Option<Http>, stop_signal: Option<StopSignal>,
-        carry_secrets: Option<bool>,
+        carry_secrets: Option<bool>, inventory: BTreeMap<String, Counter>,
     }
     Commands { start: Vec<String>, status: Vec<String> }
     Http {
@@ -64,7 +64,11 @@ fields! {
         pointer: String, equals: Option<serde_json::Value>, equals_pointer: Option<String>, at_most: Option<u64>,
         at_least: Option<u64>, if_missing: Option<bool>,
     }
-    Counter { url: String, pointer: String, files: Vec<String> }
+    Counter {
+        url: String, pointer: String, files: Vec<String>, item_url: Option<String>, item_pointer: Option<String>,
+        listing: Option<Listing>,
+    }
+    Listing { url: String, body: Option<_>, records: BTreeMap<String, Vec<String>>, page_by: Option<String> }
 }
 exact_fields! {
     check::Problem { key: &'static str, why: String }

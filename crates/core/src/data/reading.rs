@@ -3,11 +3,15 @@
 //! Counts are grouped by model, a kind of data such as `sql` or `documents`. A reading contains no
 //! stored values, so it is safe to log.
 
+mod state;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use self::state::EXPIRING_ITEM;
+pub use self::state::{Expiring, ModelState};
 use super::copy::CopyId;
 use super::fingerprint::{Content, Fingerprint};
 use super::unknown::Unknown;
@@ -21,6 +25,13 @@ pub type Items = BTreeMap<String, u64>;
 pub struct Reading {
     /// A model that the binary does not have is absent.
     pub models: BTreeMap<String, Count>,
+    /// One entry for each stored model that the host looked for. Empty if that is unknown, so that an
+    /// absent model says nothing about the binary.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub states: BTreeMap<String, ModelState>,
+    /// The models that count as empty until an operator unseals them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub sealed: BTreeSet<String>,
     /// For each model whose files were compared with its counts, the files that yielded nothing.
     pub unread_files: BTreeMap<String, BTreeSet<String>>,
     /// Fingerprints of the records, for the models that were requested and can be listed, and for
@@ -179,6 +190,10 @@ impl Reading {
                 let names = names.filter(|name| first.get(*name) != second.get(*name));
                 differing.extend(names.map(|name| (model.clone(), name.clone())));
             }
+            let expiring = self.expiring(model).zip(other.expiring(model));
+            if expiring.is_some_and(|(first, second)| first.count != second.count) {
+                differing.insert((model.clone(), EXPIRING_ITEM.to_owned()));
+            }
         }
         differing
     }
@@ -187,6 +202,7 @@ impl Reading {
     pub fn only(&self, keep: impl Fn(&str) -> bool) -> Self {
         let mut part = self.clone();
         part.models.retain(|model, _| keep(model));
+        part.states.retain(|model, _| keep(model));
         part
     }
 
@@ -197,7 +213,10 @@ impl Reading {
     }
 
     pub fn loss(&self, model: &str, later: &Self) -> Option<Loss> {
-        let (before, total) = (self.items(model)?, self.total(model)?);
+        if later.has_skipped(model) {
+            return None;
+        }
+        let (before, mut total) = (self.items(model)?, self.total(model)?);
         if let Some(Count::Refused(why)) = later.models.get(model) {
             let why = why.clone();
             return Some(Loss::new(model, Amount::NotServed { total, why }));
@@ -215,6 +234,10 @@ impl Reading {
                 missing += count - remaining;
                 items.push(name.clone());
             }
+        }
+        if let Some(dropped) = self.dropped_expiring(model, later) {
+            (missing, total) = (missing + dropped, total + dropped);
+            items.push(EXPIRING_ITEM.to_owned());
         }
         let amount = Amount::Records {
             missing,
@@ -423,7 +446,7 @@ pub(super) mod tests {
         }
     }
 
-    fn text(losses: Vec<Loss>) -> Vec<String> {
+    pub fn text(losses: Vec<Loss>) -> Vec<String> {
         losses.iter().map(Loss::to_string).collect()
     }
 

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::base::version::Cluster;
+use crate::data::OTHER_FILES;
 use crate::data::copy::CopyId;
 
 /// A pseudo data model for the writes that peers replicate to a node while it is down. Operators
@@ -102,6 +103,14 @@ impl DataPolicy {
 
     pub fn accepts(&self, model: &str) -> bool {
         self.accept_loss.contains(model)
+    }
+
+    /// Returns the models whose loss is accepted, given those that `other-files` also covers.
+    pub(crate) fn accepted(&self, in_other_files: &BTreeSet<String>) -> BTreeSet<String> {
+        match self.accepts(OTHER_FILES) {
+            true => &self.accept_loss | in_other_files,
+            false => self.accept_loss.clone(),
+        }
     }
 
     /// Returns one line per operator-chosen deviation from the default. Approvers sign these lines.

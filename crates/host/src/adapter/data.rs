@@ -9,12 +9,14 @@ use aegis_updates_core::data::reading::{Items, Reading};
 use aegis_updates_core::data::unknown::Unknown;
 
 use super::Adapter;
+use super::aegis::Aegis;
 use super::aegis::count::Context;
-use super::aegis::count::models::{MODELS, Model};
+use super::aegis::count::models::is_added;
 use super::aegis::documents::DOCUMENTS_MODEL;
-use super::aegis::survey::{Survey, has_users};
+use super::aegis::survey::Survey;
+use super::aegis::survey::model_files::ModelFiles;
 use super::aegis::vault::VAULT_MODEL;
-use super::aegis::{Aegis, Credentials, TRIAL_USER};
+use super::inventory::Counter;
 use crate::copies::DataDir;
 use crate::storage::files;
 
@@ -69,7 +71,7 @@ impl Adapter {
     /// Explains `Unknown::NotCountable` to an operator.
     pub const fn why_uncountable(&self) -> &'static str {
         match self {
-            Self::Aegis(_) => "the database does not list its collections",
+            Self::Aegis(_) => "the database has the route of no known model",
             Self::Http(_) => "`database.http.inventory` is not configured",
         }
     }
@@ -80,7 +82,17 @@ impl Adapter {
 
     /// Reads what the database's files show and its API does not. Blocking.
     pub fn survey(&self, data: &DataDir) -> Result<Option<Survey>, files::Error> {
-        self.surveys_files().then(|| Survey::read(data)).transpose()
+        let read = || Survey::read(data, &self.model_files());
+        self.surveys_files().then(read).transpose()
+    }
+
+    /// Adds to a trial's reading which files have content after the binary's clean stop. Blocking.
+    pub fn survey_stopped(&self, data: &DataDir, reading: &mut Reading) {
+        for (model, paths) in self.model_files() {
+            if let Some(state) = reading.states.get_mut(&model) {
+                state.filled_at_stop = Some(ModelFiles::read(data, &paths).filled);
+            }
+        }
     }
 
     /// Returns the client for exports and fingerprints, which only Aegis has.
@@ -94,7 +106,7 @@ impl Adapter {
     /// Returns the models whose values a trial can compare.
     pub fn hashable_models(&self) -> BTreeSet<String> {
         match self {
-            Self::Aegis(_) => self.model_files().into_keys().collect(),
+            Self::Aegis(aegis) => aegis.models().into_keys().map(str::to_owned).collect(),
             Self::Http(_) => BTreeSet::new(),
         }
     }
@@ -109,22 +121,25 @@ impl Adapter {
 
     /// Returns the paths in the data directory of each model that can be restored alone.
     pub fn model_files(&self) -> BTreeMap<String, Vec<String>> {
-        match self {
-            Self::Aegis(_) => {
-                let owned = |model: &Model| {
-                    let files = model.files.iter().map(ToString::to_string);
-                    (model.name.to_owned(), files.collect())
-                };
-                MODELS.map(owned).into()
-            }
-            Self::Http(http) => {
-                let counters = http.counters().iter();
-                let counters = counters.filter(|(_, counter)| !counter.files.is_empty());
-                counters
-                    .map(|(model, counter)| (model.clone(), counter.files.clone()))
-                    .collect()
-            }
-        }
+        let models: BTreeMap<&str, &Counter> = match self {
+            Self::Aegis(aegis) => aegis.models(),
+            Self::Http(http) => http
+                .counters()
+                .iter()
+                .map(|(name, it)| (&**name, it))
+                .collect(),
+        };
+        let models = models.into_iter().filter(|(_, it)| !it.files.is_empty());
+        models
+            .map(|(name, it)| (name.to_owned(), it.files.clone()))
+            .collect()
+    }
+
+    /// Returns the models that Aegis 0.5.0 and the operator have added.
+    pub fn added_models(&self) -> BTreeSet<String> {
+        let models = self.as_aegis().map(Aegis::models).unwrap_or_default();
+        let added = models.into_keys().filter(|name| is_added(name));
+        added.map(str::to_owned).collect()
     }
 
     /// Returns the models that some versions of the database lose at every restart.
@@ -135,35 +150,16 @@ impl Adapter {
         }
     }
 
-    /// Makes a trial's database create an administrator in its copy of the data, and logs in as that
-    /// user from now on. A trial then works whatever has happened to the configured login.
+    /// Chooses the login for a trial's next binary, which starts with `environment`.
     pub fn add_trial_login(
         &self,
         data: &DataDir,
         environment: &mut BTreeMap<String, String>,
     ) -> Result<(), Unknown> {
-        let Self::Aegis(aegis) = self else {
-            return Ok(());
-        };
-        // A server without users behaves differently, and the trial must show that.
-        let has_users = has_users(data).map_err(|error| Unknown::failed(error.to_string()))?;
-        if !has_users && !environment.contains_key("AEGIS_ADMIN_USERNAME") {
-            aegis.set_credentials(None);
-            return Ok(());
+        match self {
+            Self::Aegis(aegis) => aegis.add_trial_login(data, environment),
+            Self::Http(_) => Ok(()),
         }
-        // Nothing outside the trial's private network can reach this user.
-        let credentials = Credentials {
-            username: TRIAL_USER.to_owned(),
-            password: "Trial-login-of-aegis-updates-1".to_owned(),
-        };
-        for (name, value) in [
-            ("AEGIS_ADMIN_USERNAME", &credentials.username),
-            ("AEGIS_ADMIN_PASSWORD", &credentials.password),
-        ] {
-            environment.insert(name.to_owned(), value.clone());
-        }
-        aegis.set_credentials(Some(credentials));
-        Ok(())
     }
 
     /// Whether closing the database's port stops every write. Another database may receive writes

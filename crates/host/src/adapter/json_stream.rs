@@ -20,16 +20,16 @@ pub async fn fold<T: DeserializeOwned, S: Send + 'static>(
     state: S,
     add: impl Fn(&mut S, T) + Send + 'static,
 ) -> Result<S, Unknown> {
-    let mut arrays = fold_all(response, vec![(field, state)], add).await?;
+    let mut arrays = fold_all(response, vec![(field.to_owned(), state)], add).await?;
     Ok(arrays.remove(0).1)
 }
 
 /// Like `fold`, for several fields with a state each. An empty name stands for the response itself.
 pub async fn fold_all<T: DeserializeOwned, S: Send + 'static>(
     response: reqwest::Response,
-    arrays: Vec<(&'static str, S)>,
+    arrays: Vec<(String, S)>,
     add: impl Fn(&mut S, T) + Send + 'static,
-) -> Result<Vec<(&'static str, S)>, Unknown> {
+) -> Result<Vec<(String, S)>, Unknown> {
     let body = BlockingBody {
         response,
         runtime: Handle::current(),
@@ -44,12 +44,12 @@ pub async fn fold_all<T: DeserializeOwned, S: Send + 'static>(
 
 fn fold_reader<T: DeserializeOwned, S>(
     reader: impl Read,
-    mut arrays: Vec<(&'static str, S)>,
+    mut arrays: Vec<(String, S)>,
     add: impl Fn(&mut S, T),
-) -> Result<Vec<(&'static str, S)>, Unknown> {
+) -> Result<Vec<(String, S)>, Unknown> {
     let (parser, add) = (&mut serde_json::Deserializer::from_reader(reader), &add);
     let found = match &mut arrays[..] {
-        [("", state)] => Array { state, add }.deserialize(parser).map(|()| 1),
+        [(name, state)] if name.is_empty() => Array { state, add }.deserialize(parser).map(|()| 1),
         arrays => Object { arrays, add }.deserialize(parser),
     };
     // The parser's own message could quote a stored value.
@@ -61,7 +61,7 @@ fn fold_reader<T: DeserializeOwned, S>(
         _ => {
             let names = arrays
                 .iter()
-                .map(|it| if it.0.is_empty() { "records" } else { it.0 });
+                .map(|it| if it.0.is_empty() { "records" } else { &it.0 });
             let names = Vec::from_iter(names).join(" and ");
             let detail = format!("the response does not list {names}");
             Err(Unknown::BadResponse { detail })
@@ -92,7 +92,7 @@ impl Read for BlockingBody {
 
 /// Visits an object, and returns how many of the arrays it has.
 struct Object<'a, T, S> {
-    arrays: &'a mut [(&'static str, S)],
+    arrays: &'a mut [(String, S)],
     add: &'a dyn Fn(&mut S, T),
 }
 
@@ -163,9 +163,11 @@ mod tests {
     use super::*;
 
     fn sums(json: &str) -> Result<[u64; 2], Unknown> {
-        fold_reader(json.as_bytes(), vec![("a", 0), ("b", 0)], |sum, n: u64| {
-            *sum += n
-        })
+        fold_reader(
+            json.as_bytes(),
+            vec![("a".into(), 0), ("b".into(), 0)],
+            |sum, n: u64| *sum += n,
+        )
         .map(|sums| [sums[0].1, sums[1].1])
     }
 

@@ -13,6 +13,7 @@ mod ca_file;
 mod data;
 mod error;
 pub mod http;
+mod inventory;
 mod json_stream;
 mod reloaded;
 mod request;

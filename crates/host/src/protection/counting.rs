@@ -160,7 +160,7 @@ impl Session<'_> {
 
     /// Returns `None` if the file is missing, or if the daemon's sandbox hides it.
     fn graph_version(&self) -> Option<GraphVersion> {
-        let file = fs::metadata(self.location()?.path.join(GRAPH.files[0])).ok()?;
+        let file = fs::metadata(self.location()?.path.join(GRAPH.file())).ok()?;
         Some((
             self.running.filter(|it| it.is_running())?,
             file.len(),
@@ -220,7 +220,9 @@ impl Session<'_> {
 fn find_unclaimed(survey: Result<Option<Survey>, Unknown>) -> Option<Finding> {
     match survey {
         Ok(survey) => {
-            let files = survey?.unclaimed;
+            let survey = survey?;
+            let mut files = survey.unclaimed.clone();
+            files.extend(survey.unnamed_tables());
             (!files.is_empty()).then_some(Finding::Unclaimed(files))
         }
         Err(why) => Some(Finding::NotSurveyed(why)),

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::plans::origins::Origins;
+use aegis_updates_host::adapter::Aegis;
 
 use super::Config;
 use super::database::{Adapter, Database, Manager};
@@ -29,6 +30,7 @@ pub fn check(config: &Config) -> Vec<Problem> {
     check_listeners(config, &mut problems);
     check_timing(config, &mut problems);
     database(config, &mut problems);
+    check_inventory(&config.database, &mut problems);
     check_stop_hook(config, &mut problems);
     if let Some(proxy) = &config.origins.proxy
         && !is_http(proxy)
@@ -211,6 +213,17 @@ fn database(config: &Config, problems: &mut Vec<Problem>) {
             "applies only to the `http` adapter, but database.adapter is `aegis`",
         )),
         _ => {}
+    }
+}
+
+fn check_inventory(database: &Database, problems: &mut Vec<Problem>) {
+    let key = "database.inventory";
+    if database.adapter == Adapter::Aegis {
+        let invalid = Aegis::inventory_problems(&database.inventory);
+        problems.extend(invalid.into_iter().map(|why| Problem::new(key, why)));
+    } else if !database.inventory.is_empty() {
+        let why = "applies only to the `aegis` adapter. Use database.http.inventory";
+        problems.push(Problem::new(key, why));
     }
 }
 

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::duration::Millis;
 pub use aegis_updates_host::adapter::http::{
-    Condition, Counter, Endpoint, MemberPointers, Settings as Http,
+    Condition, Counter, Endpoint, Listing, MemberPointers, Settings as Http,
 };
 use aegis_updates_host::installation::install::Install;
 pub use aegis_updates_host::process::StopSignal;
@@ -83,6 +83,9 @@ pub struct Database {
     pub timeout: Millis,
     #[serde(default)]
     pub rejoin_evidence: RejoinEvidence,
+    /// Aegis's data models that are not built in, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub inventory: BTreeMap<String, Counter>,
     /// The endpoints for `adapter = "http"`.
     pub http: Option<Http>,
 }
@@ -166,6 +169,7 @@ impl Database {
         };
         for counter in http.inventory.values_mut() {
             counter.url = redact_url(&counter.url);
+            counter.item_url = counter.item_url.as_deref().map(redact_url);
         }
         for endpoint in http.endpoints_mut() {
             endpoint.url = redact_url(&endpoint.url);

@@ -259,6 +259,7 @@ impl Host {
             tls_name: None,
             timeout: Millis::seconds(2),
             rejoin_evidence: config::database::RejoinEvidence::Peers,
+            inventory: BTreeMap::new(),
             http: None,
         }
     }

@@ -14,8 +14,8 @@ use serde_json::value::RawValue;
 
 use super::Aegis;
 use super::count::bad_response;
-use super::count::listing::item_url;
 use super::count::models::{DOCUMENTS, DOCUMENTS_URL};
+use crate::adapter::inventory::item_url;
 use crate::adapter::json_stream;
 use crate::storage::files::io_context;
 use crate::storage::files::io_failure;
@@ -110,7 +110,7 @@ impl Aegis {
         for _ in 0..CONFIRMATIONS {
             if listed >= count
                 || self.count_documents().await?.get(name) != Some(&count)
-                || self.count_listed(&DOCUMENTS, name).await?[name] != listed
+                || self.count_listed(DOCUMENTS, name).await?[name] != listed
             {
                 return Ok(());
             }

@@ -7,14 +7,12 @@ use aegis_updates_core::data::unknown::Unknown;
 use serde_json::Value;
 
 use super::count::listing::Listed;
-use super::count::models::{CONSENT, KEYS, Listing, MODELS, SERIES, SQL, USERS};
-use super::count::tables::{self, Rows};
+use super::count::models::{CONSENT, KEYS, SERIES, SQL, USERS, is_added};
 use super::survey::Survey;
-use super::survey::database::Database;
 use super::survey::settled::{self, Extent};
 use super::{Aegis, TRIAL_USER};
+use crate::adapter::inventory::Listing;
 use crate::copies::DataDir;
-use crate::storage::files::io_failure;
 
 /// Stands for the part of a model that is left out. Equal fingerprints then do not prove that the
 /// model is unchanged.
@@ -33,10 +31,11 @@ impl Aegis {
         (data, survey): (&DataDir, &Survey),
         began_unix_ms: u64,
     ) -> Result<Content, Unknown> {
-        let listing = MODELS
-            .iter()
-            .find(|it| it.name == model)
-            .and_then(|it| it.listing.as_ref());
+        if model == SQL.name {
+            return self.table_content(items, data, survey).await;
+        }
+        let counter = self.models().remove(model);
+        let listing = counter.and_then(|it| it.listing.as_ref());
         let names = match listing {
             Some(listing) if !listing.is_per_item() => vec![model],
             _ => items.keys().map(String::as_str).collect(),
@@ -46,7 +45,6 @@ impl Aegis {
             let single = |fingerprint| Content::from([(name.to_owned(), fingerprint)]);
             let part = match listing {
                 Some(listing) => self.listed(model, listing, name, items).await,
-                None if model == SQL.name => self.table(name, items[name], data, survey).await,
                 None if model == SERIES.name => self
                     .hash_points(name, began_unix_ms)
                     .await
@@ -66,7 +64,8 @@ impl Aegis {
         } else if model == CONSENT.name {
             content.insert(model.to_owned(), consent(data));
         }
-        if [SERIES.name, CONSENT.name].contains(&model) {
+        // A trial does not see the changes to an added model since its last save.
+        if [SERIES.name, CONSENT.name].contains(&model) || is_added(model) && !items.is_empty() {
             content.insert(NOT_COMPARED.to_owned(), None);
         }
         Ok(content)
@@ -80,45 +79,17 @@ impl Aegis {
         items: &Items,
     ) -> Result<Content, Unknown> {
         let mut content = Content::new();
-        for (item, listed) in self.hash_listed(listing, name).await? {
+        for (item, listed) in self.hash_listed(model, listing, name).await? {
             let mut is_complete = items.get(&item) == Some(&listed.count);
             if model == KEYS.name {
                 // The count may itself come from a listing. Expiry can only lower the later total.
-                is_complete &=
-                    listed.count + listed.omitted >= self.count_model(&KEYS).await?[model];
+                is_complete &= match self.total_keys().await {
+                    Err(Unknown::NotCountable) => true,
+                    total => listed.count + listed.omitted >= total?,
+                };
                 content.extend((listed.omitted > 0).then(|| (NOT_COMPARED.to_owned(), None)));
             }
             content.extend(is_complete.then_some((item, Some(listed.fingerprint))));
-        }
-        Ok(content)
-    }
-
-    async fn table(
-        &self,
-        item: &str,
-        count: u64,
-        data: &DataDir,
-        survey: &Survey,
-    ) -> Result<Content, Unknown> {
-        let (database, table) = tables::split(item);
-        let mut content = Content::new();
-        // A file in an unknown encoding may have tables that no reading names.
-        if survey
-            .databases
-            .get(database)
-            .is_some_and(|it| it.content.is_none())
-        {
-            content.insert(NOT_COMPARED.to_owned(), None);
-        }
-        // The default database's count includes the rows that a transaction has deleted.
-        let stored_count = || {
-            let file = Database::read(data, database).map_err(io_failure)?;
-            Ok::<_, Unknown>(file.and_then(|it| it.content?.rows.remove(table)))
-        };
-        if let Rows::Listed(rows) = self.select("*", database, table, 0).await?
-            && (rows.count == count || Some(rows.count) == stored_count()?)
-        {
-            content.insert(item.to_owned(), Some(rows.fingerprint));
         }
         Ok(content)
     }
@@ -126,14 +97,14 @@ impl Aegis {
 
 /// No route shows the passwords, but each start rewrites the file from what it has read.
 fn passwords(data: &DataDir) -> Option<Fingerprint> {
-    let file = read_json(data, USERS.files[0])?;
+    let file = read_json(data, USERS.file())?;
     let users = members(&file).filter(|user| user["username"] != TRIAL_USER);
     Some(project(users, &["username", "password_hash", "mfa_secret"]))
 }
 
 /// No route lists consent records. The counts show that the server has read their file.
 fn consent(data: &DataDir) -> Option<Fingerprint> {
-    let file = read_json(data, CONSENT.files[0])?;
+    let file = read_json(data, CONSENT.file())?;
     let records = members(file.get("records")?).flat_map(members);
     let fields = [
         "id",

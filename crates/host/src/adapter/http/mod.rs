@@ -3,7 +3,6 @@
 
 mod command;
 mod condition;
-mod counter;
 mod diagnosis;
 mod endpoint;
 mod group;
@@ -25,11 +24,12 @@ use reqwest::Client;
 
 pub use self::command::CommandRunner;
 pub use self::condition::Condition;
-pub use self::counter::Counter;
+pub(super) use self::condition::is_pointer;
 pub use self::endpoint::Endpoint;
 pub use self::group::MemberPointers;
 pub use self::settings::Settings;
 use super::aegis::Credentials;
+pub use super::inventory::{Counter, Listing};
 use super::{Error, Flush, request};
 use aegis_updates_core::data::reading::{Count, Reading};
 use aegis_updates_core::data::unknown::Unknown;
@@ -93,20 +93,22 @@ impl Http {
     pub async fn count(&self) -> Result<Reading, Unknown> {
         let mut reading = Reading::default();
         for (model, counter) in self.counters() {
-            let response = self.call(&Endpoint::get(counter.url.clone())).await;
-            let refused = |detail| Count::Refused(Unknown::BadResponse { detail });
-            let count = match response.map(|output| output.value) {
-                Ok(body) => counter.extract_count(model, &body).unwrap_or_else(|| {
-                    refused(format!("the response has no count at {}", counter.pointer))
-                }),
-                Err(error) => {
+            let get = |url: String| async move {
+                let is_item = url != counter.url;
+                let response = self.call(&Endpoint::get(url)).await;
+                response.map(|output| output.value).map_err(|error| {
                     let detail = error.to_string();
                     match error.into_unknown(self.connection.credentials.is_some()) {
                         // The route was configured, so it should exist.
-                        Unknown::BadResponse { .. } | Unknown::NotCountable => refused(detail),
-                        why => return Err(why),
+                        Unknown::NotCountable if !is_item => Unknown::BadResponse { detail },
+                        why => why,
                     }
-                }
+                })
+            };
+            let count = match counter.count(model, get).await {
+                Ok(items) => Count::Exact(items),
+                Err(why @ Unknown::BadResponse { .. }) => Count::Refused(why),
+                Err(why) => return Err(why),
             };
             reading.models.insert(model.clone(), count);
         }

@@ -189,8 +189,23 @@ impl Settings {
         self.clone()
             .endpoints_mut()
             .try_for_each(|endpoint| endpoint.validate())?;
-        self.inventory
-            .iter()
-            .try_for_each(|(model, counter)| counter.validate(model))
+        self.validate_inventory()
+    }
+
+    fn validate_inventory(&self) -> Result<(), Error> {
+        for (model, counter) in &self.inventory {
+            let invalid = |why: &str| Error::BadSetting {
+                setting: "inventory",
+                why: format!("has an invalid model `{model}`: {why}"),
+            };
+            counter.validate(model).map_err(|why| invalid(&why))?;
+            if counter.listing.is_some() {
+                return Err(invalid("`listing` applies only to the `aegis` adapter"));
+            }
+            for url in counter.urls() {
+                Endpoint::get(url.clone()).validate()?;
+            }
+        }
+        Ok(())
     }
 }

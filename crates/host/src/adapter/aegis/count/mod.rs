@@ -1,13 +1,17 @@
 //! Counts the data of an Aegis database server through its HTTP API, so that an update can verify
 //! that a restart lost no records. Also checks whether peers can replicate to the server.
 //!
-//! `models` describes each model, and a `Survey` adds what only the files show.
+//! `built_in` describes each model, and a `Survey` adds what only the files show.
 
+mod built_in;
+mod keys;
 pub(super) mod listing;
 pub(crate) mod models;
 mod requests;
 mod series;
 pub(super) mod tables;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 
@@ -17,14 +21,14 @@ use aegis_updates_core::data::unknown::Unknown;
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 
-use self::models::{CONSENT, DOCUMENTS, GRAPH, KEYS, MODELS, Model, Pointer, SERIES, SQL};
+use self::models::{CONSENT, DOCUMENTS, GRAPH, KEYS, Model, ROLES, SERIES, SQL, USERS};
 pub(crate) use self::requests::{
     bad_response, encode_path_segment, next_forwarded_for, with_count_options,
 };
 use super::Aegis;
 use super::survey::Survey;
 use super::vault::VAULT_MODEL;
-use crate::adapter::request;
+use crate::adapter::inventory::{Counter, no_count};
 
 /// What a count needs to know in addition to the server's responses and files.
 pub struct Context {
@@ -93,50 +97,71 @@ impl Aegis {
         let graph = async {
             match &context.graph {
                 Some(items) => Ok(items.clone()),
-                None => self.count_model(&GRAPH).await,
+                None => self.count_listed(GRAPH, GRAPH.name).await,
             }
         };
         // The counts follow the survey, or the file of a new collection would look unread.
         let others = async {
             let (survey, mut reading) = (survey.await?.unwrap_or_default(), Reading::default());
-            for model in MODELS {
-                let count = match model.name {
-                    name if name == GRAPH.name => continue,
-                    name if name == SERIES.name => {
+            // In this order, the documents precede the time series, whose count needs them.
+            for (name, counter) in self.models() {
+                let count = match name {
+                    _ if name == GRAPH.name => continue,
+                    _ if name == SERIES.name => {
                         self.count_points(&survey, context, &mut reading).await
                     }
-                    name if name == SQL.name => {
-                        self.count_rows(&survey, context, &mut reading).await
+                    _ if name == SQL.name => self.count_rows(&survey, context, &mut reading).await,
+                    _ if name == KEYS.name => self.count_keys(&survey, &mut reading).await,
+                    _ if name == CONSENT.name => self.count_consent(&mut reading).await,
+                    _ if name == DOCUMENTS.name => self.count_documents().await.map(Count::Exact),
+                    _ if name == USERS.name => {
+                        self.count_listed(USERS, name).await.map(Count::Exact)
                     }
-                    name if name == KEYS.name => self.count_keys(&survey).await,
-                    name if name == CONSENT.name => self.count_consent(&mut reading).await,
-                    _ => self.count_model(model).await.map(Count::Exact),
+                    _ if name == ROLES.name => {
+                        self.count_listed(ROLES, name).await.map(Count::Exact)
+                    }
+                    _ => self.count_added(name, counter).await.map(Count::Exact),
                 };
-                record(&mut reading, model.name, count)?;
+                record(&mut reading, name, count)?;
             }
             Ok::<_, Unknown>((reading, survey))
         };
         let (others, graph, vault) = tokio::join!(others, graph, self.vault_status());
         let (mut reading, survey) = others?;
         record(&mut reading, GRAPH.name, graph.map(Count::Exact))?;
+        if vault.as_ref().is_ok_and(|it| it.sealed) {
+            reading.sealed.insert(VAULT_MODEL.to_owned());
+        }
         record(
             &mut reading,
             VAULT_MODEL,
             vault.map(|it| Count::Exact(it.items())),
         )?;
+        for model in self.models().into_keys() {
+            survey.describe_model(model, &mut reading);
+        }
         survey.describe_files(&mut reading);
         Ok((reading, survey))
     }
 
-    /// Checks with one cheap request that the server can be counted.
+    /// Checks that the server can be counted, which usually takes one cheap request. It cannot only if
+    /// it has no model's route.
     pub async fn probe_count(&self) -> Result<(), Unknown> {
-        self.count_documents().await.map(drop)
+        let mut models = Vec::from_iter(self.models());
+        // The graph's route returns all its records.
+        models.sort_by_key(|(name, _)| (*name != DOCUMENTS.name, *name == GRAPH.name));
+        for (_, counter) in models {
+            match self.get(&self.settings.address, &counter.url).await {
+                Err(Unknown::NotCountable) => {}
+                response => return response.map(drop),
+            }
+        }
+        Err(Unknown::NotCountable)
     }
 
     /// Returns the row counts of the default database on the server at `address`.
     pub async fn count_table_rows(&self, address: &str) -> Result<Items, Unknown> {
-        let response = self.get(address, SQL.url).await?;
-        SQL.extract_counts(&response)
+        self.count_at(address, SQL).await
     }
 
     /// Whether peers can replicate to this server, or `None` if it does not say. They use plain HTTP
@@ -145,10 +170,7 @@ impl Aegis {
         if self.scheme != "http" {
             return Some(false);
         }
-        let address = &self.settings.address;
-        let url = self.url(address, SQL.url);
-        let request = with_count_options(self.client_for(address).get(&url));
-        match request::send(request, &url).await.ok()?.status.as_u16() {
+        match self.anonymous_status(SQL.url()).await.ok()?.as_u16() {
             200..300 => Some(true),
             401 | 403 | 404 => Some(false),
             _ => None,
@@ -190,10 +212,18 @@ impl Aegis {
     }
 
     pub(super) async fn count_model(&self, model: &Model) -> Result<Items, Unknown> {
-        match model.pointer {
-            Pointer::Listed => self.count_listed(model, model.name).await,
-            _ => model.extract_counts(&self.get(&self.settings.address, model.url).await?),
-        }
+        self.count_at(&self.settings.address, *model).await
+    }
+
+    async fn count_at(&self, address: &str, model: Model) -> Result<Items, Unknown> {
+        let get = |url: String| async move { self.get(address, &url).await };
+        model.counter().count(model.name, get).await
+    }
+
+    /// If the login's role may not use the route, only this model goes uncounted.
+    async fn count_added(&self, model: &str, counter: &Counter) -> Result<Items, Unknown> {
+        let get = |url: String| async move { self.call(Method::GET, &url, None).await };
+        counter.count(model, get).await
     }
 
     async fn count_rows(
@@ -205,7 +235,10 @@ impl Aegis {
         let mut items = self.count_model(&SQL).await?;
         let (others, unread) = self.count_other_databases(survey, context).await?;
         items.extend(others);
-        if let Some(content) = self.fingerprint_equal_counts(&items).await? {
+        // Nothing reads these fingerprints after a planned start.
+        if !matches!(context.server, Server::Live { has_copy: true, .. })
+            && let Some(content) = self.fingerprint_equal_counts(&items).await?
+        {
             reading.contents.insert(SQL.name.to_owned(), content);
         }
         if !survey.databases.is_empty() {
@@ -214,20 +247,18 @@ impl Aegis {
         Ok(Count::Exact(items))
     }
 
-    /// Counts the keys that have no TTL. The server's total is used only if it means the same, so any
-    /// two counts can be compared.
-    async fn count_keys(&self, survey: &Survey) -> Result<Count, Unknown> {
-        let total = self.count_model(&KEYS).await?;
-        if survey.has_only_permanent_keys || total[KEYS.name] == 0 {
-            return Ok(Count::Exact(total));
-        }
-        self.count_listed(&KEYS, KEYS.name).await.map(Count::Exact)
-    }
-
     /// Aegis cannot serialize a custom purpose, and then saves no consent records at all.
     async fn count_consent(&self, reading: &mut Reading) -> Result<Count, Unknown> {
-        let totals = self.call(Method::GET, CONSENT.url, None).await?;
-        let items = CONSENT.extract_counts(&totals)?;
+        let totals = self.call(Method::GET, CONSENT.url(), None).await?;
+        let mut items = Items::new();
+        for (item, pointer) in [
+            (CONSENT.name, CONSENT.counter().pointer.as_str()),
+            ("history", "/total_history_entries"),
+            ("do not sell", "/do_not_sell_count"),
+        ] {
+            let count = totals.pointer(pointer).and_then(|it| it.as_u64());
+            items.insert(item.to_owned(), count.ok_or_else(|| no_count(pointer))?);
+        }
         let mut purposes = totals["consents_by_purpose"]
             .as_object()
             .into_iter()

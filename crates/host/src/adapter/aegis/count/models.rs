@@ -1,185 +1,182 @@
-//! The table of Aegis's stored models: how each is counted and listed, and where its files are. It
-//! extends the form of the `http` adapter's inventory (`url`, `pointer`, `files`) with a listing.
-//!
-//! The vault is not in the table. It has no files worth restoring, because its key does not survive
-//! a restart.
+//! The models that a host knows for Aegis: the `built_in` ones and those in `database.inventory`.
 
-use aegis_updates_core::data::reading::Items;
-use aegis_updates_core::data::unknown::Unknown;
-use serde_json::Value;
+use std::collections::BTreeMap;
+use std::path::Path;
 
-use super::bad_response;
-use crate::adapter::REPLICATED_MODEL;
-use crate::adapter::aegis::TRIAL_USER;
+use aegis_updates_core::data::OTHER_FILES;
+use aegis_updates_core::plans::data_policy::REPLICATED_WRITES;
+
+use super::built_in::{ADDED, ORIGINAL};
 use crate::adapter::aegis::documents::DOCUMENTS_MODEL;
+use crate::adapter::aegis::vault::VAULT_MODEL;
+use crate::adapter::http::is_pointer;
+use crate::adapter::inventory::Counter;
+use crate::adapter::{Aegis, Error, REPLICATED_MODEL};
 
+/// A built-in model that needs code in addition to its entry in the table.
+#[derive(Clone, Copy)]
 pub(crate) struct Model {
     pub name: &'static str,
-    /// Requested with GET. A binary that responds with 404 does not have the model.
-    pub url: &'static str,
-    pub pointer: Pointer,
-    /// `None` if no GET request lists the records.
-    pub listing: Option<Listing>,
-    /// The paths in the data directory that hold the model.
-    pub files: &'static [&'static str],
 }
 
-/// Where the response to a model's `url` has the counts.
-pub(crate) enum Pointer {
-    /// The name of each item, and a JSON pointer to its count.
-    Numbers(&'static [(&'static str, &'static str)]),
-    /// A JSON pointer to an array of objects, each with a `name` and its count in `field`.
-    Named {
-        array: &'static str,
-        field: &'static str,
-    },
-    /// No route has a count, so the records are listed.
-    Listed,
-}
-
-pub(crate) struct Listing {
-    /// If it contains `{name}`, it is requested once for each item.
-    pub url: &'static str,
-    /// The fields of the response that hold records (empty for the response itself), each with the
-    /// fields of a record that clients store. Versions add others to their responses.
-    pub arrays: &'static [(&'static str, &'static [&'static str])],
-    /// Normalizes a record, and returns whether it is counted and compared.
-    pub select: Option<fn(&mut Value) -> bool>,
-}
-
-pub(crate) const MODELS: [&Model; 8] = [
-    &SQL, &KEYS, &DOCUMENTS, &GRAPH, &SERIES, &USERS, &ROLES, &CONSENT,
-];
-
-/// The route covers only the default database. `tables` has the rest.
-pub(crate) const SQL: Model = Model {
-    name: REPLICATED_MODEL,
-    url: "/api/v1/tables",
-    pointer: Pointer::Named {
-        array: "/tables",
-        field: "row_count",
-    },
-    listing: None,
-    files: &["databases", "wal"],
-};
-
-pub(crate) const KEYS: Model = Model {
-    name: "keys",
-    url: "/api/v1/admin/database?local=true",
-    pointer: Pointer::Numbers(&[("keys", "/total_keys")]),
-    listing: Some(Listing {
-        url: "/api/v1/kv/keys?limit=4294967295",
-        arrays: &[("keys", &["key", "value"])],
-        // A key with a TTL can expire between any two counts.
-        select: Some(|key| key["ttl"].is_null()),
-    }),
-    files: &["kv_store.json"],
-};
+pub(crate) const SQL: Model = Model::named(REPLICATED_MODEL);
+pub(crate) const KEYS: Model = Model::named("keys");
+pub(crate) const DOCUMENTS: Model = Model::named(DOCUMENTS_MODEL);
+pub(crate) const GRAPH: Model = Model::named("graph");
+pub(crate) const SERIES: Model = Model::named("timeseries");
+pub(crate) const USERS: Model = Model::named("users");
+pub(crate) const ROLES: Model = Model::named("roles");
+pub(crate) const CONSENT: Model = Model::named("consent");
 
 pub(crate) const DOCUMENTS_URL: &str = "/api/v1/documents/collections/{name}/documents";
-pub(crate) const DOCUMENTS: Model = Model {
-    name: DOCUMENTS_MODEL,
-    url: "/api/v1/documents/collections",
-    pointer: Pointer::Named {
-        array: "",
-        field: "document_count",
-    },
-    listing: Some(Listing {
-        url: DOCUMENTS_URL,
-        arrays: &[("documents", &["id", "data"])],
-        select: None,
-    }),
-    files: &["documents"],
-};
-
-pub(crate) const GRAPH: Model = Model::listed(
-    "graph",
-    Listing {
-        url: "/api/v1/graph/data",
-        arrays: &[
-            ("nodes", &["id", "label", "properties"]),
-            ("edges", &["id", "source", "target", "relationship"]),
-        ],
-        select: None,
-    },
-    &["graph_store.json"],
-);
-
-/// The route only names the registered metrics. `series` has the rest.
-pub(crate) const SERIES: Model = Model {
-    name: "timeseries",
-    url: "/api/v1/timeseries/metrics",
-    pointer: Pointer::Listed,
-    listing: None,
-    files: &["timeseries"],
-};
-
-pub(crate) const USERS: Model = Model::listed(
-    "users",
-    Listing {
-        url: "/api/v1/admin/users",
-        arrays: &[("", &["username", "email", "role", "mfa_enabled"])],
-        select: Some(|user| user["username"] != TRIAL_USER),
-    },
-    &["users.json"],
-);
-
-pub(crate) const ROLES: Model = Model::listed(
-    "roles",
-    Listing {
-        url: "/api/v1/admin/roles",
-        arrays: &[("", &["name", "description", "permissions"])],
-        select: Some(|role| {
-            if let Some(Value::Array(permissions)) = role.get_mut("permissions") {
-                permissions.sort_by_key(Value::to_string);
-            }
-            // Each start generates the built-in roles, and a version may redefine them.
-            role["is_builtin"] != true
-        }),
-    },
-    &["rbac.json"],
-);
-
-pub(crate) const CONSENT: Model = Model {
-    name: "consent",
-    url: "/api/v1/compliance/consent/stats",
-    pointer: Pointer::Numbers(&[
-        ("consent", "/total_records"),
-        ("history", "/total_history_entries"),
-        ("do not sell", "/do_not_sell_count"),
-    ]),
-    listing: None,
-    files: &["consent.json"],
-};
 
 impl Model {
-    const fn listed(name: &'static str, listing: Listing, files: &'static [&'static str]) -> Self {
-        Self {
-            name,
-            url: listing.url,
-            pointer: Pointer::Listed,
-            listing: Some(listing),
-            files,
+    const fn named(name: &'static str) -> Self {
+        Self { name }
+    }
+
+    pub fn counter(self) -> &'static Counter {
+        &ORIGINAL[self.name]
+    }
+
+    pub fn url(self) -> &'static str {
+        &self.counter().url
+    }
+
+    /// Returns the model's main file or directory.
+    pub fn file(self) -> &'static str {
+        &self.counter().files[0]
+    }
+}
+
+/// Whether the model is one that later versions or the operator have added.
+pub(crate) fn is_added(model: &str) -> bool {
+    !ORIGINAL.contains_key(model)
+}
+
+pub(crate) fn built_in<'a>() -> impl Iterator<Item = (&'a String, &'a Counter)> {
+    ORIGINAL.iter().chain(ADDED.iter())
+}
+
+impl Aegis {
+    /// Adds an operator's models to the built-in ones.
+    pub fn with_inventory(mut self, inventory: BTreeMap<String, Counter>) -> Result<Self, Error> {
+        if let Some(why) = Self::inventory_problems(&inventory).into_iter().next() {
+            let (setting, why) = ("database.inventory", format!("is invalid: {why}"));
+            return Err(Error::BadSetting { setting, why });
+        }
+        self.inventory = inventory;
+        Ok(self)
+    }
+
+    /// Returns one message for each invalid model in `database.inventory`.
+    pub fn inventory_problems(inventory: &BTreeMap<String, Counter>) -> Vec<String> {
+        let problem = |(name, counter): (&String, &Counter)| {
+            let others = built_in().chain(inventory.iter().filter(|it| it.0 < name));
+            let why = validate(name, counter, others).err()?;
+            Some(format!("in model `{name}`, {why}"))
+        };
+        inventory.iter().filter_map(problem).collect()
+    }
+
+    pub(crate) fn models(&self) -> BTreeMap<&str, &Counter> {
+        let all = built_in().chain(&self.inventory);
+        all.map(|(name, it)| (name.as_str(), it)).collect()
+    }
+}
+
+fn validate<'a>(
+    name: &str,
+    counter: &Counter,
+    others: impl Iterator<Item = (&'a String, &'a Counter)>,
+) -> Result<(), String> {
+    counter.validate(name)?;
+    if [VAULT_MODEL, OTHER_FILES, REPLICATED_WRITES].contains(&name) {
+        return Err("the name is reserved".to_owned());
+    }
+    if !is_pointer(&counter.pointer) {
+        return Err("`pointer` must be empty or start with a slash".to_owned());
+    }
+    // Anything else could change the host, which would receive the daemon's login.
+    if !counter.urls().all(|url| url.starts_with('/')) {
+        return Err(
+            "each URL must be a path on `database.address`, such as /api/v1/tables".to_owned(),
+        );
+    }
+    if let Some(listing) = &counter.listing {
+        if listing.records.len() != 1 {
+            return Err("`listing.records` must name exactly one array".to_owned());
+        } else if counter.item_pointer.is_some() && !listing.is_per_item() {
+            return Err("`listing.url` must contain {name} if `item_pointer` is set".to_owned());
+        }
+    }
+    if let Some(path) = counter.files.iter().find(|it| it.contains(['*', '?'])) {
+        return Err(format!("`files` takes no wildcards (found {path:?})"));
+    }
+    let is_reserved = |path: &&String| {
+        let top = path.split('/').next().unwrap_or_default();
+        [VAULT_MODEL, "backups", "lost+found"].contains(&top) || top.starts_with(".aegis-updates")
+    };
+    if let Some(path) = counter.files.iter().find(is_reserved) {
+        return Err(format!("{path} cannot be restored as a model's file"));
+    }
+    for (other, Counter { files, .. }) in others {
+        let overlaps = |path: &&String| {
+            let mut files = files.iter();
+            files.any(|it| Path::new(it).starts_with(path) || Path::new(path).starts_with(it))
+        };
+        if other == name {
+            return Err("a built-in model has this name. Remove the table or rename it".to_owned());
+        } else if let Some(path) = counter.files.iter().find(overlaps) {
+            return Err(format!("{path} overlaps the files of `{other}`"));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn added_models_follow_the_rules_for_configured_ones() {
+        for (name, counter) in ADDED.iter() {
+            let others = built_in().filter(|it| it.0 != name);
+            assert_eq!(validate(name, counter, others), Ok(()), "{name}");
         }
     }
 
-    /// Extracts the counts from the response to `url`.
-    pub(super) fn extract_counts(&self, response: &Value) -> Result<Items, Unknown> {
-        let items = match self.pointer {
-            Pointer::Numbers(pointers) => {
-                let count = |&(item, pointer): &(&str, &str)| {
-                    Some((item.to_owned(), response.pointer(pointer)?.as_u64()?))
-                };
-                pointers.iter().map(count).collect()
-            }
-            Pointer::Named { array, field } => {
-                let count =
-                    |it: &Value| Some((it["name"].as_str()?.to_owned(), it[field].as_u64()?));
-                let entries = response.pointer(array).and_then(Value::as_array);
-                entries.and_then(|entries| entries.iter().map(count).collect())
-            }
-            Pointer::Listed => None,
-        };
-        items.ok_or_else(|| bad_response(format!("the response has no count of {}", self.name)))
+    #[test]
+    fn invalid_model_is_named_with_the_reason() {
+        for (name, setting, reason) in [
+            ("Queues", "", "lowercase"),
+            ("objects", "", "a built-in model"),
+            ("other-files", "", "reserved"),
+            ("q", "files = ['/q']", "inside the data directory"),
+            ("q", "files = ['q/../..']", "inside the data directory"),
+            ("q", "files = ['.']", "inside the data directory"),
+            ("q", "files = ['*.ncb']", "no wildcards"),
+            ("q", "files = ['backups/q']", "cannot be restored"),
+            ("q", "files = ['documents/q']", "files of `documents`"),
+            ("q", "files = ['a']", "files of `a`"),
+            ("q", "item_pointer = 'n'", "start with a slash"),
+            ("q", "item_url = '/q'", "must contain {name}"),
+            ("q", "item_url = '/q/{name}'", "needs `item_pointer`"),
+            (
+                "q",
+                "listing = { url = 'q', records = {} }",
+                "must be a path",
+            ),
+            ("q", "listing = { url = '/q', records = {} }", "one array"),
+        ] {
+            let common = "url = '/q'\npointer = ''";
+            let text = format!("[a]\n{common}\nfiles = ['a/b']\n[{name}]\n{common}\n{setting}");
+            let problems = Aegis::inventory_problems(&toml::from_str(&text).unwrap());
+            let named = format!("model `{name}`");
+            assert!(
+                matches!(&problems[..], [it] if it.contains(&named) && it.contains(reason)),
+                "{setting}: {problems:?}"
+            );
+        }
     }
 }

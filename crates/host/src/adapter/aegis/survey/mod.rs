@@ -3,6 +3,7 @@
 //! Aegis skips a file that it cannot read, and reports no error.
 
 pub(super) mod database;
+pub(crate) mod model_files;
 pub(super) mod series;
 pub(super) mod settled;
 
@@ -13,22 +14,17 @@ use aegis_updates_core::data::reading::{Items, Reading};
 use serde::{Deserialize, Serialize};
 
 use self::database::{DEFAULT_DATABASE, Database};
+use self::model_files::ModelFiles;
 use self::series::{Outline, RECOMPRESSED, SERIES_FILE};
 use self::settled::{Extent, Stored, is_writable};
 use super::count::models::{
-    CONSENT, DOCUMENTS, GRAPH, KEYS, MODELS, Model, ROLES, SERIES, SQL, USERS,
+    CONSENT, DOCUMENTS, GRAPH, KEYS, Model, ROLES, SERIES, SQL, USERS, is_added,
 };
 use super::count::tables;
 use super::{documents, vault};
 use crate::copies::DataDir;
 use crate::storage::files::Error;
 
-/// The JSON files that are short unless they have records, each after its model.
-const DATA_FILES: [(&str, &str); 3] = [
-    (KEYS.name, KEYS.files[0]),
-    (GRAPH.name, GRAPH.files[0]),
-    (SQL.name, "databases/default.json"),
-];
 const EMPTY_FILE_BYTES_MAX: u64 = 100;
 /// The models whose file is not short even if they have no records.
 const ACCOUNT_MODELS: [&Model; 3] = [&USERS, &ROLES, &CONSENT];
@@ -44,6 +40,9 @@ const SAVE_OVERDUE_MS: u64 = 300_000;
 pub struct Survey {
     /// The data files and those of the account models, by model.
     files: BTreeMap<String, Stored<Json>>,
+    /// The files of every model, by model.
+    #[serde(default)]
+    models: BTreeMap<String, ModelFiles>,
     /// The collections that have a file.
     collections: BTreeSet<String>,
     /// The SQL databases other than the default one.
@@ -69,8 +68,11 @@ enum Json {
 }
 
 impl Survey {
-    /// Blocking.
-    pub fn read(data: &DataDir) -> Result<Self, Error> {
+    /// `model_files` has the paths of each model. Blocking.
+    pub fn read(
+        data: &DataDir,
+        model_files: &BTreeMap<String, Vec<String>>,
+    ) -> Result<Self, Error> {
         let mut survey = Self::default();
         // This file dates the last save. If it were read later, the others could seem to have missed it.
         if let Some(file) = settled::read(data, SERIES_FILE, Extent::Whole, Outline::parse)? {
@@ -80,21 +82,21 @@ impl Survey {
             }
             survey.series = Some(file);
         }
-        let account_files = ACCOUNT_MODELS.map(|it| (it.name, it.files[0]));
-        for (model, name) in DATA_FILES.into_iter().chain(account_files) {
+        let account_files = ACCOUNT_MODELS.map(|it| (it.name, it.file()));
+        for (model, name) in data_files().into_iter().chain(account_files) {
             if let Some(file) = settled::read(data, name, Extent::Ends, Json::of)? {
                 survey.add_encoding(model, file.first_byte);
                 survey.files.insert(model.to_owned(), file);
             }
         }
-        survey.collections = json_files(data, DOCUMENTS.files[0])?;
+        survey.collections = json_files(data, DOCUMENTS.file())?;
         let collections = Vec::from_iter(survey.collections.iter().map(|it| collection_file(it)));
         for name in &collections {
             if let Some(file) = settled::read(data, name, Extent::Ends, Json::of)? {
                 survey.add_encoding(DOCUMENTS.name, file.first_byte);
             }
         }
-        for name in json_files(data, SQL.files[0])? {
+        for name in json_files(data, SQL.file())? {
             if name != DEFAULT_DATABASE
                 && let Some(file) = Database::read(data, &name)?
             {
@@ -111,8 +113,17 @@ impl Survey {
         let saved = collections.into_iter().chain(always_saved());
         survey.read_only = saved.filter(|name| !is_writable(data, name)).collect();
         survey.vault_written_unix_ms = vault::written_unix_ms(|path| data.inspect(path))?;
+        for (model, paths) in model_files {
+            let files = ModelFiles::read(data, paths);
+            if is_added(model) {
+                for byte in &files.first_bytes {
+                    survey.add_encoding(model, *byte);
+                }
+            }
+            survey.models.insert(model.clone(), files);
+        }
         let is_claimed = |name: &str| {
-            KNOWN_ENTRIES.contains(&name) || MODELS.iter().any(|model| model.files.contains(&name))
+            KNOWN_ENTRIES.contains(&name) || model_files.values().flatten().any(|it| it == name)
         };
         let entries = data.list(Path::new(""))?.into_iter();
         let names = entries.map(|path| path.display().to_string());
@@ -165,10 +176,23 @@ impl Survey {
         self.files.get(GRAPH.name).is_some_and(|it| it.is_writable)
     }
 
+    /// Records that the host has looked for a model, and the state of its files.
+    pub(super) fn describe_model(&self, model: &str, reading: &mut Reading) {
+        let files = self.models.get(model).cloned().unwrap_or_default();
+        // An item proves that the files were read. An empty file proves nothing, because Aegis saves
+        // one over a file that it cannot read.
+        if is_added(model) && reading.items(model).is_some_and(|it| !it.is_empty()) {
+            reading.unread_files.entry(model.to_owned()).or_default();
+        }
+        let state = reading.states.entry(model.to_owned()).or_default();
+        state.saves_late = is_added(model) && !files.is_read_only;
+        state.filled = files.filled;
+    }
+
     /// Adds the encodings, and the data files and collections that yielded nothing.
     pub(super) fn describe_files(&self, reading: &mut Reading) {
         reading.encodings.clone_from(&self.encodings);
-        for (model, name) in DATA_FILES {
+        for (model, name) in data_files() {
             let (Some(items), Some(file)) = (reading.items(model), self.files.get(model)) else {
                 continue;
             };
@@ -177,11 +201,11 @@ impl Survey {
                 true => items
                     .keys()
                     .any(|it| tables::split(it).0 == DEFAULT_DATABASE),
-                false => reading.has_records(model),
+                false => reading.total_with_expiring(model) > Some(0),
             };
             let unread = match (is_read, file.content) {
                 (false, None) => Some(name.to_owned()),
-                // It may hold only keys with a TTL, or a form that this binary does not know.
+                // It may hold only expired keys, or a form that this binary does not know.
                 (false, Some(_)) if file.bytes > EMPTY_FILE_BYTES_MAX => continue,
                 _ => None,
             };
@@ -221,18 +245,22 @@ impl Json {
     }
 }
 
+/// Returns the JSON files that are short unless they have records, each after its model.
+fn data_files() -> [(&'static str, &'static str); 3] {
+    [
+        (KEYS.name, KEYS.file()),
+        (GRAPH.name, GRAPH.file()),
+        (SQL.name, "databases/default.json"),
+    ]
+}
+
 fn collection_file(name: &str) -> String {
     format!("documents/{name}.json")
 }
 
 /// Returns the paths without which no save reaches its end.
 fn always_saved() -> [String; 3] {
-    [
-        KEYS.files[0],
-        SERIES.files[0],
-        &format!("{SERIES_FILE}.tmp"),
-    ]
-    .map(str::to_owned)
+    [KEYS.file(), SERIES.file(), &format!("{SERIES_FILE}.tmp")].map(str::to_owned)
 }
 
 /// Searches the file of the keys, which is much faster than parsing it. A value that resembles a TTL,
@@ -243,7 +271,7 @@ fn has_no_ttl(data: &DataDir) -> bool {
         let mut ttls = std::str::from_utf8(text).ok()?.split("\"ttl\":").skip(1);
         Some(ttls.all(|rest| rest.starts_with("null")))
     };
-    let file = settled::read(data, KEYS.files[0], Extent::Whole, search);
+    let file = settled::read(data, KEYS.file(), Extent::Whole, search);
     file.ok().flatten().and_then(|it| it.content) == Some(true)
 }
 
@@ -281,6 +309,7 @@ mod tests {
     use aegis_updates_core::data::reading::Count;
 
     use super::*;
+    use crate::adapter::aegis::count::models::built_in;
 
     #[test]
     fn files_tell_deleted_records_from_unreadable_ones() {
@@ -296,18 +325,21 @@ mod tests {
             ),
             ("databases/ruined.json", "NCZL"),
             ("vectors.ncb", "NCZL"),
+            ("widgets.ncb", "NCZL"),
         ] {
             let path = directory.path().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        let survey = Survey::read(&DataDir::open(directory.path(), None).unwrap()).unwrap();
+        let files = built_in().map(|(name, it)| (name.clone(), it.files.clone()));
+        let data = DataDir::open(directory.path(), None).unwrap();
+        let survey = Survey::read(&data, &files.collect()).unwrap();
         assert_eq!(
             survey.databases["shop"].content.as_ref().unwrap().rows["orders"],
             2
         );
         assert!(survey.databases["ruined"].content.is_none());
-        assert_eq!(survey.unclaimed, ["vectors.ncb"]);
+        assert_eq!(survey.unclaimed, ["widgets.ncb"]);
         assert_eq!(survey.encodings["documents"], BTreeSet::from(*b"[N"));
 
         let mut reading = Reading::default();
