@@ -2,6 +2,7 @@
 
 mod lossless;
 mod missed_writes;
+mod other_files;
 mod shortfalls;
 mod whole_copy;
 

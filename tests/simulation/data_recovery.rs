@@ -3,13 +3,17 @@
 //! the faults, no good release may be quarantined (R14). An operator then follows the printed advice,
 //! which must lead to a healthy cluster (R8).
 
+mod late_refusal;
+
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::releases::quarantine::Cause;
 use aegis_updates_core::state_machine::commands::{RollBackPlan, SkipNode};
 use aegis_updates_testbed::simulation::config::{WorldConfig, fixed_config};
-use aegis_updates_testbed::simulation::data::config::{DataConfig, add_hazards, generate};
+use aegis_updates_testbed::simulation::data::config::{
+    DataConfig, add_hazards, add_other_files, generate,
+};
 use aegis_updates_testbed::simulation::data::database::{Conduct, Harm, STORED_MODELS};
 use aegis_updates_testbed::simulation::random::Random;
 use aegis_updates_testbed::simulation::world::World;
@@ -19,7 +23,10 @@ use crate::operator_recovery::follow_suggestions;
 
 /// Simulates a seed, and then the operator's recovery.
 pub fn simulate(seed: u64, keep_trace: bool) -> World {
-    simulate_with(seed, keep_trace, add_hazards)
+    simulate_with(seed, keep_trace, |config, random| {
+        add_hazards(config, random);
+        add_other_files(config, random);
+    })
 }
 
 /// A release is quarantined only if its process or its data was in trouble on some host.
@@ -71,6 +78,7 @@ fn release_that_harms_data_at_its_start_is_rolled_back_without_an_operator() {
                 format: 1,
                 harm: Some((harm, "sql")),
                 shows_in_trials: false,
+                ..Conduct::default()
             };
             let config = WorldConfig {
                 checks_data: true,
@@ -202,7 +210,7 @@ fn node_that_is_skipped_before_its_rollback_begins_gives_up_its_slot() {
 #[test]
 fn expiry_raises_no_alarm() {
     for seed in [4, 297, 4_946] {
-        let world = simulate(seed, false);
+        let world = simulate_with(seed, false, add_hazards);
         assert!(
             !world.oracle.has_violation(),
             "{seed}: {:?}",
@@ -236,7 +244,7 @@ fn advice_allows_a_downgrade_of_nodes_that_are_down() {
 /// In this seed, a plan is rolled back after it has drained a node that lacks data, and before the restart.
 #[test]
 fn rollback_does_not_wait_for_a_node_with_missing_data() {
-    let world = simulate(5_437, false);
+    let world = simulate_with(5_437, false, add_hazards);
     let oracle = &world.oracle;
     assert!(!oracle.has_violation(), "{:?}", oracle.violation());
 }

@@ -20,6 +20,7 @@ use aegis_updates_core::state_machine::commands::{
     RollBackPlan, SkipNode,
 };
 use aegis_updates_testbed::simulation::config::add_release;
+use aegis_updates_testbed::simulation::data::other_files::Widgets;
 use aegis_updates_testbed::simulation::env_number;
 use aegis_updates_testbed::simulation::invariants::convergence;
 use aegis_updates_testbed::simulation::world::World;
@@ -201,7 +202,7 @@ fn remaining_problem(world: &World) -> Option<String> {
 }
 
 /// Checks that the real CLI parses the command line, then submits the equivalent command.
-fn run_command(world: &mut World, command: &str) -> Result<(), String> {
+pub fn run_command(world: &mut World, command: &str) -> Result<(), String> {
     let words: Vec<&str> = command.split(' ').collect();
     Cli::try_parse_from(&words).map_err(|error| format!("`{command}`: {error}"))?;
     let plan = |text: &str| text.parse().map_err(|_| format!("{text} is not a plan ID"));
@@ -298,7 +299,12 @@ fn publish_fixed_release(world: &mut World) -> Option<Release> {
     catalog.get_mut(&sha256)?.data_format = data_format;
     if let Some(data) = &mut world.config.data {
         let format = data.conduct.values().map(|it| it.format).max()?;
-        data.conduct.entry(sha256).or_default().format = format;
+        let has_other_files = data.conduct.values().any(|it| it.has_other_files());
+        let conduct = data.conduct.entry(sha256).or_default();
+        conduct.format = format;
+        if has_other_files {
+            (conduct.has_log, conduct.widgets) = (true, Widgets::Kept);
+        }
     }
     Some(Release {
         version: "9.0.0".parse().ok()?,

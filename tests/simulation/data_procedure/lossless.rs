@@ -61,6 +61,7 @@ fn rehearsal_refuses_changed_values() {
         format: 0,
         harm: Some((Harm::ChangesValues, "keys")),
         shows_in_trials: true,
+        ..Conduct::default()
     };
     with_host(with_release(conduct), |host| {
         let hold = complete(procedure::rehearse(host, &update_to("new"))).unwrap_err();
@@ -170,6 +171,7 @@ fn rollback_to_a_binary_that_drops_records_needs_consent() {
         format: 0,
         harm: Some((Harm::DropsRecords, "keys")),
         shows_in_trials: true,
+        ..Conduct::default()
     };
     with_host(with_release(conduct), |host| {
         let mut task = update_to("new");

@@ -66,6 +66,7 @@ fn records_that_only_the_old_binary_drops_are_not_unsaved() {
         format: 0,
         harm: Some((Harm::DropsRecords, "keys")),
         shows_in_trials: true,
+        ..Conduct::default()
     };
     with_host(with_release(conduct), |host| {
         let mut task = update_to("new");
@@ -162,6 +163,7 @@ fn expiry_does_not_excuse_a_release_that_drops_points() {
             format: 0,
             harm: Some((Harm::DeletesFile, SERIES)),
             shows_in_trials,
+            ..Conduct::default()
         };
         with_host(with_points(conduct), |host| {
             host.host.data.add_point();

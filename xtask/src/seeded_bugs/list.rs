@@ -118,6 +118,41 @@ const UNREAD_FILE: &[Detector] = &[single_run(
     "data_procedure::shortfalls::rollback_that_would_replace_a_new_unreadable_file_names_it",
     &[],
 )];
+const EMPTIED_MODEL: &[Detector] = &[single_run(
+    "simulation",
+    "data_procedure::other_files::release_that_empties_an_unknown_model_is_refused",
+    &[],
+)];
+const HIDDEN_MODEL: &[Detector] = &[single_run(
+    "simulation",
+    "data_procedure::other_files::rollback_that_would_hide_an_unknown_model_needs_consent",
+    &[],
+)];
+const EMPTY_FILES: &[Detector] = &[single_run(
+    "simulation",
+    "data_procedure::other_files::files_that_are_empty_after_a_clean_stop_need_no_consent",
+    &[],
+)];
+const UNREAD_LOG: &[Detector] = &[single_run(
+    "simulation",
+    "data_procedure::other_files::rollback_discards_a_log_only_with_consent_and_no_later_roll_replays_it",
+    &[],
+)];
+const NEWER_LOG: &[Detector] = &[single_run(
+    "simulation",
+    "data_procedure::other_files::restore_does_not_pair_old_files_with_a_newer_log",
+    &[],
+)];
+const LATE_REFUSAL: &[Detector] = &[single_run(
+    "simulation",
+    "data_recovery::late_refusal::current_binary_starts_again_and_the_advice_completes_the_rollback",
+    &[],
+)];
+const MISSING_ROUTE: &[Detector] = &[single_run(
+    "simulation",
+    "data_procedure::other_files::missing_route_needs_consent_only_if_its_model_has_records",
+    &[],
+)];
 const UNTRUSTED: &[Detector] = &[single_run(
     "simulation",
     "data_recovery::node_that_its_daemon_cannot_probe_stays_in_rotation",
@@ -273,6 +308,15 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
     caught_by("lower-count-fails", WITH_DATA),
     caught_by("final-loss-unreported", WITH_DATA),
     caught_by("unread-file-replaced", UNREAD_FILE),
+    caught_by("collapse-passes-rehearsal", EMPTIED_MODEL),
+    caught_by("collapsed-file-serves", EMPTIED_MODEL),
+    caught_by("hidden-model-passes", HIDDEN_MODEL),
+    caught_by("live-stop-unjudged", HIDDEN_MODEL),
+    caught_by("refusal-leaves-node-down", LATE_REFUSAL),
+    caught_by("running-log-judged", EMPTY_FILES),
+    caught_by("stale-log-stays", UNREAD_LOG),
+    caught_by("restore-keeps-newer-log", NEWER_LOG),
+    caught_by("missing-route-passes", MISSING_ROUTE),
     caught_by("own-time-counts", WITH_DATA),
     caught_by("checks-get-no-time", SLOW_VERIFICATION),
     caught_by("late-host-quarantines", SLOW_VERIFICATION),

@@ -8,8 +8,8 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     patch(
         "recovery-accepts-loss",
         "crates/core/src/data/decision.rs",
-        ".partition(|loss| policy.accepts(&loss.model));",
-        ".partition(|loss| policy.accepts(&loss.model) || PLANTED && policy.recovery);",
+        ".partition(|loss| facts.accepts(&loss.model));",
+        ".partition(|loss| facts.accepts(&loss.model) || PLANTED && policy.recovery);",
     ),
     // R2: a count that fails after the restart is taken for a pass.
     patch(
@@ -131,6 +131,69 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
         "crates/core/src/data/evidence.rs",
         "&& !has_unread_file",
         "&& (PLANTED || !has_unread_file)",
+    ),
+    // R13: the rehearsal passes a release that empties a file that no model explains.
+    patch(
+        "collapse-passes-rehearsal",
+        "crates/core/src/data/other_files/evidence.rs",
+        "(!lost.is_empty()).then(",
+        "(!lost.is_empty() && !PLANTED).then(",
+    ),
+    // R13: a node serves although its live start has emptied such a file.
+    patch(
+        "collapsed-file-serves",
+        "crates/core/src/data/procedure/other_files.rs",
+        "if !lost.is_empty() {",
+        "if !lost.is_empty() && !PLANTED {",
+    ),
+    // R13: a rollback hides an unknown model without consent.
+    patch(
+        "hidden-model-passes",
+        "crates/core/src/data/other_files/evidence.rs",
+        "if risks.is_empty() {",
+        "if risks.values().all(|it| PLANTED && *it == Risk::Hidden) {",
+    ),
+    // R13: a rollback ignores what the live stop has saved.
+    patch(
+        "live-stop-unjudged",
+        "crates/core/src/data/procedure/other_files.rs",
+        "if !goes_back",
+        "if !goes_back || PLANTED",
+    ),
+    // R13: the database stays down after a refusal at its stop.
+    patch(
+        "refusal-leaves-node-down",
+        "crates/core/src/host_machine/fallback.rs",
+        "let digest = binary(context)?;",
+        "let digest = binary(context).filter(|_| !PLANTED)?;",
+    ),
+    // R13: a log needs consent although a clean stop empties it.
+    patch(
+        "running-log-judged",
+        "crates/core/src/data/other_files/evidence.rs",
+        "(stopped, Some(stopped),",
+        "(if PLANTED { now } else { stopped }, Some(stopped),",
+    ),
+    // R13: a rollback leaves a log behind, which the next roll replays.
+    patch(
+        "stale-log-stays",
+        "crates/core/src/data/other_files/evidence.rs",
+        "copy.filter(|_| !is_running)",
+        "copy.filter(|_| !is_running && !PLANTED)",
+    ),
+    // R13: a restore pairs old files with a newer log.
+    patch(
+        "restore-keeps-newer-log",
+        "crates/core/src/data/other_files/evidence.rs",
+        "restores_models: restored.is_some()",
+        "restores_models: !PLANTED && restored.is_some()",
+    ),
+    // R13: the target lacks the route of a model whose records are not saved yet.
+    patch(
+        "missing-route-passes",
+        "crates/core/src/data/reading/state.rs",
+        "target.lacks(&loss.model)",
+        "!PLANTED && target.lacks(&loss.model)",
     ),
     // R14: the time of the data checks counts against the release.
     patch(

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use aegis_updates_core::data::OTHER_FILES;
 use aegis_updates_core::data::copy::CopyKind;
 use aegis_updates_core::data::procedure::{self, Prepared};
 use aegis_updates_core::data::reading::{Amount, Loss};
@@ -11,6 +12,7 @@ use aegis_updates_core::host_machine::DataTask;
 
 use super::database::{CONVERTED_MODEL, OPAQUE_FILE, SERIES};
 use super::host::{Data, ModelHost, complete};
+use super::other_files::{LOG, WIDGET_MODEL, WIDGETS, Widgets};
 use super::quirks::{UNSAVED_MODEL, Unsaved};
 
 /// What has happened during the current step.
@@ -47,6 +49,7 @@ impl ModelHost<'_> {
         data.promises
             .accepted
             .extend(task.policy.accept_loss.iter().cloned());
+        data.promises.has_skipped_rehearsal |= task.policy.skip_rehearsal;
         let result = complete(procedure::protect(self, task));
         let data = &mut self.host.data;
         match &result {
@@ -98,6 +101,19 @@ impl ModelHost<'_> {
             let is_harmed = !target.keeps(&data.files, model);
             let (rule, is_real) = match amount {
                 _ if model == CONVERTED_MODEL && can_convert => ("R10", false),
+                _ if model == WIDGET_MODEL => (
+                    "R10",
+                    target.widgets != Widgets::Kept
+                        && (data.has_content(WIDGETS) || !data.unsaved_widgets.is_empty()),
+                ),
+                _ if model == OTHER_FILES => (
+                    "R10",
+                    // An unverified binary may have emptied the file.
+                    (target.widgets != Widgets::Kept || data.has_started())
+                        && data.has_content(WIDGETS)
+                        || data.has_content(LOG)
+                        || data.has_copy(task, CopyKind::WholeDirectory),
+                ),
                 Amount::Changes { .. } => continue,
                 Amount::Records {
                     is_unsaved: true, ..
@@ -231,6 +247,9 @@ impl Data {
 
     /// Whether the model lacks saved records, or no count can tell.
     fn may_lack(&self, model: &str) -> bool {
+        if [OTHER_FILES, WIDGET_MODEL].contains(&model) {
+            return self.has_content(WIDGETS);
+        }
         // A model's file may be gone or unreadable although clients had deleted all its records.
         model != SERIES
             && self

@@ -6,7 +6,8 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::plans::strategy::{OnNodeFailure, OnQuorumLoss};
 
-use super::database::{Conduct, Harm, STORED_MODELS};
+use super::database::{Conduct, FILES, Harm, STORED_MODELS};
+use super::other_files::{WIDGET_MODEL, WIDGETS, Widgets};
 use super::quirks::Quirk;
 use crate::simulation::config::{WorldConfig, fixed_config};
 use crate::simulation::random::Random;
@@ -32,6 +33,10 @@ pub struct DataConfig {
     pub quirks: Vec<Quirk>,
     /// How long the import and the count after a start take.
     pub verification_ms: u64,
+    /// The share of client writes that also add a widget.
+    pub widget_percent: u64,
+    /// The daemons know the route and the file of that model.
+    pub counts_widgets: bool,
 }
 
 impl Default for DataConfig {
@@ -47,11 +52,21 @@ impl Default for DataConfig {
             is_countable: true,
             quirks: Vec::new(),
             verification_ms: 0,
+            widget_percent: 0,
+            counts_widgets: false,
         }
     }
 }
 
 impl DataConfig {
+    /// Returns every possible file, with the model that the daemons attribute it to.
+    pub fn files(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
+        FILES.into_iter().map(|(name, model)| match name {
+            WIDGETS if self.counts_widgets => (name, WIDGET_MODEL),
+            _ => (name, model),
+        })
+    }
+
     pub fn conduct_of(&self, binary: Digest) -> Conduct {
         self.conduct.get(&binary).copied().unwrap_or_default()
     }
@@ -80,6 +95,7 @@ pub fn generate(random: &mut Random) -> WorldConfig {
             format,
             harm: random.percent(35).then_some((harm, model)),
             shows_in_trials: random.percent(25),
+            ..Conduct::default()
         };
         data.conduct.insert(release.sha256, conduct);
         let failures = [
@@ -140,5 +156,39 @@ pub fn add_hazards(config: &mut WorldConfig, random: &mut Random) {
     }
     for release in &mut config.releases {
         release.back_up_data = !data.is_countable || random.percent(12);
+    }
+}
+
+/// Gives the releases of some runs files that no model explains. Later releases keep each feature.
+pub fn add_other_files(config: &mut WorldConfig, random: &mut Random) {
+    let Some(data) = config
+        .data
+        .as_mut()
+        .filter(|it| it.is_countable && random.percent(25))
+    else {
+        return;
+    };
+    data.widget_percent = [0, 10, 100][random.between(0, 2) as usize];
+    let (mut has_log, mut has_widgets) = (false, false);
+    let releases = config.releases.iter().map(|it| it.sha256);
+    for binary in [config.initial_binary].into_iter().chain(releases) {
+        let conduct = data.conduct.entry(binary).or_default();
+        let percent = if binary == config.initial_binary {
+            25
+        } else {
+            60
+        };
+        has_log |= random.percent(percent);
+        conduct.has_log = has_log;
+        if has_widgets && random.percent(30) {
+            let harms = [
+                Widgets::EmptiedAtStop,
+                Widgets::DeletedAtStart,
+                Widgets::EmptiedLive,
+            ];
+            conduct.widgets = harms[random.between(0, 2) as usize];
+        } else if has_widgets || random.percent(percent) {
+            (has_widgets, conduct.widgets) = (true, Widgets::Kept);
+        }
     }
 }

@@ -5,9 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use aegis_updates_core::data::OTHER_FILES;
 use aegis_updates_core::data::fingerprint::Fingerprint;
 use aegis_updates_core::data::reading::{Count, Reading};
 
+use super::other_files::{LOG, LOGGED_MODEL, WIDGETS, Widgets, open};
 use crate::simulation::random::Random;
 
 pub const STORED_MODELS: [&str; 3] = ["documents", "keys", "sql"];
@@ -21,13 +23,15 @@ pub const STRAY_FILE: &str = "stray";
 /// A file of `CONVERTED_MODEL` that holds a client's records, although no count shows them.
 pub const OPAQUE_FILE: &str = "opaque";
 /// Every possible file, with its model.
-pub const FILES: [(&str, &str); 6] = [
+pub const FILES: [(&str, &str); 8] = [
     ("documents", "documents"),
     ("keys", "keys"),
     ("sql", "sql"),
     (SERIES, SERIES),
     (STRAY_FILE, CONVERTED_MODEL),
     (OPAQUE_FILE, CONVERTED_MODEL),
+    (WIDGETS, OTHER_FILES),
+    (LOG, OTHER_FILES),
 ];
 /// A format that no release reads.
 pub const CORRUPT: u8 = u8::MAX;
@@ -37,7 +41,7 @@ pub type Rows = BTreeMap<u64, u64>;
 pub type Content = BTreeMap<&'static str, Rows>;
 pub type Directory = BTreeMap<&'static str, File>;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct File {
     pub format: u8,
     pub rows: Rows,
@@ -51,6 +55,8 @@ pub struct Conduct {
     pub harm: Option<(Harm, &'static str)>,
     /// Whether it also harms a copy, so that a rehearsal can tell.
     pub shows_in_trials: bool,
+    pub widgets: Widgets,
+    pub has_log: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,6 +71,8 @@ pub enum Harm {
 impl Conduct {
     /// Changes the files as a start does, and returns what the process then holds.
     pub fn start(self, files: &mut Directory, is_trial: bool) -> Content {
+        self.replay_log(files);
+        self.load_widgets(files, is_trial);
         match self.harm.filter(|_| self.shows_in_trials || !is_trial) {
             Some((Harm::DeletesFile, model)) => drop(files.remove(model)),
             Some((Harm::ChangesValues, model)) => {
@@ -104,8 +112,15 @@ impl Conduct {
                 .is_none_or(|file| file.format <= self.format)
     }
 
-    /// Writes a model's file, whatever it held.
-    pub fn write(self, files: &mut Directory, model: &'static str, rows: &Rows) {
+    /// Stores a write whose result is `rows`. Unless it is logged, it replaces the model's file.
+    pub fn write(self, files: &mut Directory, model: &'static str, write: Write, rows: &Rows) {
+        if self.has_log && model == LOGGED_MODEL {
+            let is_readable = files.get(model).is_some_and(|it| it.format != CORRUPT);
+            if is_readable && matches!(write, Write::Put { .. }) {
+                return write.apply(open(files, LOG));
+            }
+            open(files, LOG).clear();
+        }
         if model != VAULT {
             let format = self.format * u8::from(model == CONVERTED_MODEL);
             let rows = rows.clone();

@@ -10,6 +10,7 @@ use aegis_updates_core::data::carry::{Export, ExportMode, Exported, MemoryState,
 use aegis_updates_core::data::copy::{CopyId, CopyInfo, CopyKind};
 use aegis_updates_core::data::facts::{Conversion, Files, Layout, Storage, Trial, TrialOutcome};
 use aegis_updates_core::data::host::{DataHost, Fence, Process, Sampling};
+use aegis_updates_core::data::other_files::{OtherFiles, PATH_PREFIX};
 use aegis_updates_core::data::reading::Reading;
 use aegis_updates_core::data::reasons::Finding;
 use aegis_updates_core::data::records::Records;
@@ -21,6 +22,7 @@ use super::config::DataConfig;
 use super::database::{
     CONVERTED_MODEL, Content, Directory, FILES, File, Rows, SERIES, STORED_MODELS, VAULT, Write,
 };
+use super::other_files::{LOG, LOGGED_MODEL, WIDGET_MODEL, describe, rows_of};
 use super::quirks::{Quirk, Unsaved};
 use super::rules::Promises;
 use crate::simulation::random::Random;
@@ -49,6 +51,8 @@ pub struct Data {
     pub login_refused_until_ms: u64,
     pub disk_full_until_ms: u64,
     pub unsaved: Option<Unsaved>,
+    /// The widgets that clients have added since the start.
+    pub unsaved_widgets: Rows,
     /// The points with lower keys have expired.
     pub expired_points: u64,
     /// The model from which a running request is about to delete a record.
@@ -137,6 +141,7 @@ impl ModelHost<'_> {
         self.write(model, write, is_direct);
         if !is_direct {
             self.serve_unusual_client();
+            self.serve_widget_client();
         }
     }
 
@@ -149,7 +154,7 @@ impl ModelHost<'_> {
         let rows = data.memory.entry(model).or_default();
         write.apply(rows);
         let conduct = self.config.conduct_of(process.digest);
-        conduct.write(&mut data.files, model, rows);
+        conduct.write(&mut data.files, model, write, rows);
         data.promises.acknowledge(model, write, is_direct);
         if model == VAULT {
             data.touch_vault();
@@ -211,6 +216,12 @@ impl ModelHost<'_> {
                 let conduct = self.config.conduct_of(process.digest);
                 let mut reading = conduct.count(&data.memory, &data.files, &BTreeSet::new());
                 data.count_unsettled(&mut reading);
+                self.count_widgets(
+                    conduct,
+                    &data.files,
+                    data.unsaved_widgets.len(),
+                    &mut reading,
+                );
                 self.count_points(&data.files.clone(), &mut reading);
                 Ok(reading)
             }
@@ -247,9 +258,16 @@ impl DataHost for ModelHost<'_> {
     }
 
     fn layout(&self) -> Layout {
+        let added = names(
+            self.config
+                .counts_widgets
+                .then_some(WIDGET_MODEL)
+                .as_slice(),
+        );
         Layout {
             storage: Storage::Directory,
-            restorable: &names(&STORED_MODELS) | &names(&[SERIES]),
+            restorable: &(&names(&STORED_MODELS) | &names(&[SERIES])) | &added,
+            in_other_files: added,
             in_memory: names(&[VAULT]),
             hashable: names(&STORED_MODELS),
             convertible: names(&[CONVERTED_MODEL]),
@@ -365,17 +383,22 @@ impl DataHost for ModelHost<'_> {
             return Err(Unknown::NotCountable);
         }
         let mut files = self.scratch_copy(&trial.files)?;
-        let read = |&binary| {
+        let mut outcome = TrialOutcome::default();
+        for &binary in &trial.binaries {
             let conduct = self.config.conduct_of(binary);
             let content = conduct.start(&mut files, true);
             let mut reading = conduct.count(&content, &files, &trial.digests);
             self.count_points(&files, &mut reading);
-            Ok(reading)
-        };
-        Ok(TrialOutcome {
-            steps: trial.binaries.iter().map(read).collect(),
-            torn: BTreeSet::new(),
-        })
+            self.count_widgets(conduct, &files, 0, &mut reading);
+            outcome.steps.push(Ok(reading));
+            if trial.stops_last || outcome.steps.len() < trial.binaries.len() {
+                conduct.stop(&mut files, Rows::new());
+                outcome
+                    .stops
+                    .push(describe(self.config, &files, Some(conduct)));
+            }
+        }
+        Ok(outcome)
     }
 
     async fn convert(
@@ -456,10 +479,19 @@ impl DataHost for ModelHost<'_> {
     async fn changed_models(&mut self, copy: &CopyId) -> Result<BTreeSet<String>, Unknown> {
         self.operate()?;
         let (saved, live) = (&self.copy(copy)?.files, &self.host.data.files);
-        let changed = FILES
-            .into_iter()
+        let changed = self
+            .config
+            .files()
             .filter(|(name, _)| saved.get(name) != live.get(name));
         Ok(changed.map(|(_, model)| model.to_owned()).collect())
+    }
+
+    async fn other_files(&mut self, files: &Files) -> Result<OtherFiles, Unknown> {
+        if !self.config.conduct.values().any(|it| it.has_other_files()) {
+            return Ok(OtherFiles::new());
+        }
+        self.operate()?;
+        Ok(describe(self.config, &self.scratch_copy(files)?, None))
     }
 
     async fn restore(
@@ -472,8 +504,15 @@ impl DataHost for ModelHost<'_> {
         let copy = self.copy(copy)?.clone();
         let is_running = self.host.model.running.is_some();
         self.host.data.promises.begin_restore(is_running);
-        for (name, model) in FILES {
-            if models.is_some_and(|models| !models.contains(model)) {
+        self.host.data.accept_logged_records();
+        for (name, model) in self.config.files() {
+            let selects = |it: &String| {
+                it == model
+                    || it
+                        .strip_prefix(PATH_PREFIX)
+                        .is_some_and(|path| name.starts_with(path))
+            };
+            if models.is_some_and(|models| !models.iter().any(selects)) {
                 continue;
             }
             if STORED_MODELS.contains(&name) {
@@ -484,6 +523,9 @@ impl DataHost for ModelHost<'_> {
             data.files.remove(name);
             let file = copy.files.get(name);
             data.files.extend(file.map(|file| (name, file.clone())));
+        }
+        if models.is_none_or(|it| it.contains(LOGGED_MODEL)) {
+            self.host.data.promises.restored_log = Some(rows_of(&copy.files, LOG));
         }
         let writer = copy.info.binary.map(|it| self.config.conduct_of(it));
         self.host

@@ -4,6 +4,7 @@
 //! - `host` gives the product's `data::procedure` its facts and operations, and makes them fail.
 //! - `rules` checks R1 to R6 of `docs/internals/invariants.md` against what clients were told.
 //! - `quirks` models what makes the counts of a healthy database differ from its files.
+//! - `other_files` models the files that no count shows.
 //! - `audit` checks R10 to R13: that each refusal, alarm and pass agrees with the model.
 //! - `config` draws the releases and the circumstances of a run.
 
@@ -11,5 +12,6 @@ pub mod audit;
 pub mod config;
 pub mod database;
 pub mod host;
+pub mod other_files;
 pub mod quirks;
 pub mod rules;

@@ -155,6 +155,9 @@ impl ModelHost<'_> {
 
     /// Runs the save that the database makes regularly, and when it is stopped.
     pub fn save_memory(&mut self) {
+        if let Some(conduct) = self.running_conduct() {
+            conduct.replay_log(&mut self.host.data.files);
+        }
         let unsaved = &mut self.host.data.unsaved;
         if unsaved
             .take_if(|it| *it == Unsaved::UntilNextSave)
@@ -170,6 +173,7 @@ impl ModelHost<'_> {
         self.host.data.maintain_fence();
         self.finish_long_request();
         self.save_memory();
+        self.save_at_stop();
         self.host.data.check_stop();
     }
 }

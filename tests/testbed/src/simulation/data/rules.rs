@@ -9,6 +9,7 @@ use super::database::{
     CONVERTED_MODEL, Conduct, Content, Directory, OPAQUE_FILE, Rows, STORED_MODELS, VAULT, Write,
 };
 use super::host::{Data, SavedCopy};
+use super::other_files::{WIDGETS, stored};
 
 /// What clients may expect of one database.
 #[derive(Debug, Clone, Default)]
@@ -32,6 +33,12 @@ pub struct Promises {
     pub(super) has_counted_unsavable: bool,
     /// An operator has requested a rollback, which may restore a `--back-up-data` copy.
     pub is_rollback_requested: bool,
+    /// The keys of the widgets that a clean stop has saved.
+    pub(super) widgets: BTreeSet<u64>,
+    /// The log that belongs to the files that were restored since the last start.
+    pub(super) restored_log: Option<Rows>,
+    /// An operator has waived the trials, which alone show whether a binary reads the widgets.
+    pub(super) has_skipped_rehearsal: bool,
     /// The binary that served last.
     served_by: Option<Digest>,
     /// The secrets of a process that the updater has stopped, until a later one is verified.
@@ -76,7 +83,7 @@ impl Promises {
     /// A restore may discard acknowledged writes only with consent.
     fn check_restore(&mut self, model: &'static str, copy: &SavedCopy) {
         let keeps_writes = self.matches(model, copy.acknowledged.get(model))
-            || self.matches(model, copy.files.get(model).map(|file| &file.rows));
+            || self.matches(model, stored(&copy.files, model).as_ref());
         let rule = if self.exposed.contains(model) {
             "R4"
         } else {
@@ -111,9 +118,9 @@ impl Promises {
     }
 
     fn is_in(&self, files: &Directory, model: &str) -> bool {
-        let rows = files.get(model).map(|file| &file.rows);
+        let rows = stored(files, model);
         let promised = self.acknowledged.get(model);
-        promised.is_none_or(|promised| promised.is_empty() || self.matches(model, rows))
+        promised.is_none_or(|promised| promised.is_empty() || self.matches(model, rows.as_ref()))
     }
 }
 
@@ -143,8 +150,10 @@ impl Data {
         let promises = &mut self.promises;
         if promises.is_rollback_requested && copy.info.kind == CopyKind::WholeDirectory {
             if STORED_MODELS.contains(&name) {
-                let rows = copy.files.get(name).map(|file| file.rows.clone());
+                let rows = stored(&copy.files, name);
                 promises.acknowledged.insert(name, rows.unwrap_or_default());
+            } else if name == WIDGETS {
+                promises.widgets.clear();
             }
         } else if STORED_MODELS.contains(&name) {
             promises.check_restore(name, copy);
@@ -168,6 +177,8 @@ impl Data {
 
     /// Starts a binary on the files.
     pub fn start(&mut self, binary: Digest, conduct: Conduct) {
+        self.check_log_matches();
+        self.unsaved_widgets.clear();
         let promises = &mut self.promises;
         let is_whole = !promises.is_half_restored;
         promises.require("R5", is_whole, "starts on half-restored files", "");
@@ -216,7 +227,8 @@ impl Data {
     }
 
     /// A node serves with all its data, or with a loss that was accepted or reported.
-    pub fn check_serving(&mut self, binary: Digest) {
+    pub fn check_serving(&mut self, binary: Digest, conduct: Conduct) {
+        self.check_other_files(conduct);
         for model in STORED_MODELS {
             let is_allowed = !self.lacks(model)
                 || self.promises.accepted.contains(model)
@@ -228,6 +240,7 @@ impl Data {
         if self.records.restart.is_none() {
             self.promises = Promises {
                 served_by: Some(binary),
+                widgets: conduct.served_widgets(&self.files),
                 violations: std::mem::take(&mut self.promises.violations),
                 ..Promises::new(self.memory.clone())
             };

@@ -20,7 +20,7 @@ use crate::simulation::data::quirks::Quirk;
 impl World {
     /// Runs `step` on a host, and records the rules that it breaks. Returns `None` if the run has no
     /// data.
-    pub(super) fn with_data<T>(
+    pub fn with_data<T>(
         &mut self,
         id: MemberId,
         step: impl FnOnce(&mut ModelHost<'_>) -> T,
@@ -146,7 +146,12 @@ impl World {
             host.host.data.promises.is_rollback_requested |= is_requested;
             complete(procedure::before_start(host, binary, purpose))
         };
-        Ok(self.with_data(id, prepare).unwrap_or(Ok(()))?)
+        let result = self.with_data(id, prepare).unwrap_or(Ok(()));
+        if matches!(result, Err(Hold::WouldLose { .. })) {
+            self.coverage
+                .record_situation("a loss is refused after the stop");
+        }
+        Ok(result?)
     }
 
     /// Called when `good` is saved as the last good binary.
@@ -186,7 +191,8 @@ impl World {
                 let host = &mut *model.host;
                 let serves = is_polled && host.serves(model.now_ms) && host.data.fence.is_none();
                 if let Some(process) = host.model.running.as_ref().filter(|_| serves) {
-                    host.data.check_serving(process.digest);
+                    host.data
+                        .check_serving(process.digest, model.config.conduct_of(process.digest));
                 }
                 if is_awake && model.random.percent(5) {
                     host.data.maintain_fence();
