@@ -4,35 +4,29 @@
 //! A query is not harmless. If the process has not loaded the database, the query creates an empty
 //! one, and the next save overwrites the file. `source` decides when that risk can be taken.
 
+mod content;
+mod query;
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeSet;
 
 use aegis_updates_core::data::fingerprint::Content;
 use aegis_updates_core::data::reading::Items;
 use aegis_updates_core::data::unknown::Unknown;
-use reqwest::Method;
-use serde_json::{Value, json};
 
-use super::listing::Listed;
-use super::{Context, Server, bad_response};
+use self::query::Rows;
+use super::{Context, Server};
+use crate::adapter::Aegis;
 use crate::adapter::aegis::survey::Survey;
 use crate::adapter::aegis::survey::database::{DEFAULT_DATABASE, Database, file_of};
 use crate::adapter::aegis::survey::settled::Stored;
-use crate::adapter::{Aegis, Error, json_stream};
 
-/// A query returns at most this many rows, and does not say that there are more.
-const PAGE_ROWS: u64 = 100_000;
 /// Limits on what a count lists to detect swapped names. Counts also run while a node is drained.
 const SWAP_TABLES_MAX: usize = 32;
 const SWAP_ROWS_MAX: u64 = 10_000;
-
-/// The result of listing a table.
-pub(crate) enum Rows {
-    Listed(Listed),
-    /// The server has reported that it has no such table.
-    NoTable,
-    /// The table's name cannot be part of a query.
-    Unaddressable,
-}
+/// How many tables one query counts. The server evaluates a union recursively.
+const UNION_TABLES_MAX: usize = 16;
 
 /// What tells which tables the process holds of a database.
 #[derive(Debug, PartialEq, Eq)]
@@ -68,8 +62,27 @@ fn source(file: &Stored<Database>, server: Server, saved_unix_ms: u64, is_known:
     }
 }
 
+/// Whether the process has skipped a file for which no table was counted.
+fn is_unread(file: &Stored<Database>, survey: &Survey, context: &Context) -> Result<bool, Unknown> {
+    match (&file.content, context.server) {
+        (Some(database), _) => Ok(!database.rows.is_empty()),
+        (
+            None,
+            Server::Live {
+                started_unix_ms, ..
+            },
+        ) if file.is_opaque() => {
+            let is_loaded = survey.is_loaded(file, started_unix_ms, context.unix_ms);
+            is_loaded.map(|it| !it).ok_or_else(|| Unknown::NoResponse {
+                detail: "its first save is still running".to_owned(),
+            })
+        }
+        (None, _) => Ok(true),
+    }
+}
+
 impl Aegis {
-    /// Returns the row counts outside the default database, and the files that yielded no table.
+    /// Returns the row counts outside the default database, and the files that were not loaded.
     pub(super) async fn count_other_databases(
         &self,
         survey: &Survey,
@@ -92,7 +105,7 @@ impl Aegis {
                 Source::File => stored.rows.clone(),
                 Source::Skipped => Items::new(),
             };
-            if tables.is_empty() && (file.content.is_none() || !stored.rows.is_empty()) {
+            if tables.is_empty() && is_unread(file, survey, context)? {
                 unread.insert(file_of(database));
             }
             items.extend(
@@ -105,7 +118,8 @@ impl Aegis {
     }
 
     /// Lists the smallest tables of the default database that have as many rows as another. A restart
-    /// undoes a swap of their names, which neither the counts nor the file show.
+    /// undoes a swap of their names, which neither the counts nor the file show. This check is
+    /// optional, so it never waits for the rate limit.
     pub(super) async fn fingerprint_equal_counts(
         &self,
         items: &Items,
@@ -122,8 +136,9 @@ impl Aegis {
             if total > SWAP_ROWS_MAX {
                 break;
             }
-            match self.select("*", DEFAULT_DATABASE, &table, 0).await {
-                Ok(Rows::Listed(rows)) if rows.count == count => {
+            match self.try_select(DEFAULT_DATABASE, &table).await {
+                Ok(None) => break,
+                Ok(Some(Rows::Listed(rows))) if rows.count == count => {
                     content.insert(table, Some(rows.fingerprint));
                 }
                 Err(why) if why.is_interruption() => return Err(why),
@@ -141,7 +156,14 @@ impl Aegis {
         stored: &Items,
     ) -> Result<Items, Unknown> {
         let mut tables = Items::new();
+        let not_stored = Vec::from_iter(names.iter().filter(|it| !stored.contains_key(*it)));
+        for batch in not_stored.chunks(UNION_TABLES_MAX) {
+            tables.extend(self.count_together(database, batch).await?);
+        }
         for table in names {
+            if tables.contains_key(&table) {
+                continue;
+            }
             // If the file is right, only the last row is transferred.
             let expected = stored.get(&table).copied();
             let mut skipped = expected.unwrap_or(0).saturating_sub(1);
@@ -156,69 +178,6 @@ impl Aegis {
             tables.extend(count.map(|count| (table, count)));
         }
         Ok(tables)
-    }
-
-    /// Lists all rows after the first `skipped`, page by page.
-    pub(crate) async fn select(
-        &self,
-        columns: &str,
-        database: &str,
-        table: &str,
-        skipped: u64,
-    ) -> Result<Rows, Unknown> {
-        if !is_identifier(table) {
-            return Ok(Rows::Unaddressable);
-        }
-        let mut rows = Listed::default();
-        loop {
-            let offset = skipped + rows.count;
-            let sql = format!("SELECT {columns} FROM {table} LIMIT {PAGE_ROWS} OFFSET {offset}");
-            let query = json!({ "sql": sql, "database": database });
-            let response = match self.send_streaming("/api/v1/query", Some(&query)).await {
-                Ok(response) => response,
-                Err(
-                    error @ Error::UnexpectedStatus {
-                        status: 400 | 404 | 500,
-                        ..
-                    },
-                ) => {
-                    return self
-                        .diagnose(database, table)
-                        .await?
-                        .ok_or_else(|| bad_response(error.to_string()));
-                }
-                Err(error) => return Err(self.unknown_for_route(error)),
-            };
-            let add = |rows: &mut Listed, row: Value| {
-                rows.fingerprint.add([&row]);
-                rows.count += 1;
-            };
-            rows = json_stream::fold(response, "rows", rows, add).await?;
-            if skipped + rows.count - offset != PAGE_ROWS {
-                return Ok(Rows::Listed(rows));
-            }
-        }
-    }
-
-    /// Finds out whether the table is the reason why a query has failed. The route for queries hides
-    /// the reason, and that of the query builder does not.
-    async fn diagnose(&self, database: &str, table: &str) -> Result<Option<Rows>, Unknown> {
-        let query =
-            json!({ "query": format!("SELECT 1 FROM {table} LIMIT 1"), "database": database });
-        let response = match self
-            .call(Method::POST, "/api/v1/query-builder/execute", Some(&query))
-            .await
-        {
-            Err(why) if why.is_interruption() => return Err(why),
-            response => response.unwrap_or_default(),
-        };
-        Ok(match response["error"].as_str() {
-            Some(error) if error.ends_with(&format!("Table not found: {table}")) => {
-                Some(Rows::NoTable)
-            }
-            Some(error) if error.starts_with("Parse error") => Some(Rows::Unaddressable),
-            _ => None,
-        })
     }
 }
 
@@ -240,60 +199,4 @@ fn is_identifier(name: &str) -> bool {
         }
     }
     quote.is_none()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn name_cannot_extend_a_query() {
-        for name in ["orders", "public.orders", "\"a; b\"", "`a\"b`"] {
-            assert!(is_identifier(name), "{name}");
-        }
-        for name in ["a; DROP TABLE b", "\"a\"; DROP TABLE \"b\"", "\"a", "a--"] {
-            assert!(!is_identifier(name), "{name}");
-        }
-        assert_eq!(split("\"a/b\""), ("default", "\"a/b\""));
-        assert_eq!(split("shop/\"a/b\""), ("shop", "\"a/b\""));
-    }
-
-    #[test]
-    fn live_database_is_queried_only_if_that_cannot_destroy_its_file() {
-        use Source::{File, Queries, Skipped};
-        // The process started at 10.
-        for (form, modified_unix_ms, saved_unix_ms, has_copy, expected) in [
-            ("plain", 11, 12, false, File),
-            ("plain", 9, 9, false, File),
-            ("plain", 9, 12, false, Skipped),
-            ("plain", 9, 12, true, Queries),
-            ("read-only", 9, 12, false, Queries),
-            ("renamed", 11, 12, false, Queries),
-            ("compressed", 11, 12, false, Queries),
-            ("compressed", 9, 9, false, Skipped),
-            ("cut off", 9, 9, true, Skipped),
-            ("cut off", 11, 12, false, Queries),
-        ] {
-            let database = Database {
-                rows: [("plain".to_owned(), 1)].into(),
-                schemas: [form.to_owned()].into(),
-            };
-            let file = Stored {
-                bytes: 1,
-                first_byte: if form == "compressed" { b'N' } else { b'{' },
-                modified_unix_ms,
-                is_writable: form != "read-only",
-                content: (!matches!(form, "compressed" | "cut off")).then_some(database),
-            };
-            let server = Server::Live {
-                started_unix_ms: 10,
-                has_copy,
-            };
-            assert_eq!(
-                source(&file, server, saved_unix_ms, true),
-                expected,
-                "{file:?}"
-            );
-        }
-    }
 }
