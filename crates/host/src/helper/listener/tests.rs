@@ -6,8 +6,8 @@ use std::sync::Mutex;
 
 use axum::Router;
 use axum::body::{Body, to_bytes};
-use axum::extract::State;
-use axum::http::Request;
+use axum::extract::{ConnectInfo, State};
+use axum::http::{Request, StatusCode};
 use axum::routing::{get, post};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -63,6 +63,51 @@ fn standby_and_hold_store_writes_behind_a_firewall() {
                 refuses_clients: true,
             })
             .await;
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs root and nft: cargo xtask test --real"]
+fn replay_continues_in_order_when_its_address_is_rate_limited() {
+    // A stand-in for Aegis after 0.6.0, whose allowance for this address is used up.
+    async fn limited(
+        ConnectInfo(client): ConnectInfo<SocketAddr>,
+        applied: State<Applied>,
+        request: Request<Body>,
+    ) -> StatusCode {
+        if client.ip() == fence_source(client.ip()) {
+            return StatusCode::TOO_MANY_REQUESTS;
+        }
+        execute(applied, request).await;
+        StatusCode::OK
+    }
+    isolate(async {
+        shell("ip address add 192.0.2.1/32 dev lo; ip address add 2001:db8::1/128 dev lo nodad");
+        for address in ["192.0.2.1:9090", "[2001:db8::1]:9091"] {
+            let socket = TcpListener::bind(address).await.unwrap();
+            let (database, applied) = (socket.local_addr().unwrap(), Applied::default());
+            let routes = Router::new()
+                .route(QUERY_PATH, post(limited))
+                .route("/health", get(async || {}))
+                .with_state(applied.clone());
+            let service = routes.into_make_service_with_connect_info::<SocketAddr>();
+            tokio::spawn(axum::serve(socket, service).into_future());
+            let settings = Settings {
+                database,
+                bind: database.ip(),
+                peers: [database.ip()].into(),
+                refuses_clients: true,
+            };
+            let node = Fixture::start(&settings).await;
+            node.hold().await;
+            for sequence in 0..2 {
+                assert!(send(database, format!("[0,{sequence}]")).await);
+            }
+            node.control.release().unwrap();
+            node.control.set_standby(false).unwrap();
+            until(|| !node.control.is_running()).await;
+            assert_eq!(*applied.lock().unwrap(), [(0, 0), (0, 1)]);
         }
     });
 }

@@ -3,7 +3,8 @@
 //! forward other requests and to check the database's health.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
@@ -34,6 +35,8 @@ pub(crate) struct Upstream {
     database: SocketAddr,
     /// Connections come from `fence_source`, so that they are not cut with those of clients.
     is_fenced: bool,
+    /// How often a replay has met the rate limit. It wraps around.
+    rate_limits: AtomicU8,
 }
 
 /// The outcome of sending one statement.
@@ -53,6 +56,7 @@ impl Upstream {
         Self {
             database: settings.database,
             is_fenced: settings.refuses_clients,
+            rate_limits: AtomicU8::new(0),
         }
     }
 
@@ -66,7 +70,8 @@ impl Upstream {
     }
 
     pub(crate) async fn is_listening(&self) -> bool {
-        matches!(timeout(HEALTH_TIMEOUT, self.connect()).await, Ok(Ok(_)))
+        let connect = self.connect(fence_source(self.database.ip()));
+        matches!(timeout(HEALTH_TIMEOUT, connect).await, Ok(Ok(_)))
     }
 
     /// Sends a stored statement. It never adds credentials, so it grants no access that the peer lacked.
@@ -79,13 +84,18 @@ impl Upstream {
         let Ok(request) = request.body(Body::from(statement)) else {
             return Delivery::NotApplied;
         };
-        let response = match timeout(DELIVERY_TIMEOUT, self.send(request)).await {
+        let send = self.send_from(self.replay_source(), request);
+        let response = match timeout(DELIVERY_TIMEOUT, send).await {
             Ok(Ok(response)) => response,
             Ok(Err(delivery)) => return delivery,
             Err(_) => return Delivery::InDoubt,
         };
         match response.status() {
-            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => Delivery::NotApplied,
+            StatusCode::TOO_MANY_REQUESTS => {
+                self.rate_limits.fetch_add(1, Ordering::Relaxed);
+                Delivery::NotApplied
+            }
+            StatusCode::SERVICE_UNAVAILABLE => Delivery::NotApplied,
             status if status.is_success() => {
                 let body = to_bytes(Body::new(response.into_body()), RESPONSE_MAX);
                 let body = timeout(HEALTH_TIMEOUT, body)
@@ -101,13 +111,44 @@ impl Upstream {
         }
     }
 
+    /// Returns the source address for a replay, which changes after each 429.
+    ///
+    /// A server that ignores `X-Forwarded-For` allows each address 100 statements a minute. Two peers
+    /// may therefore add 200 to the queue while a replay that only waits delivers 100, and the node
+    /// would never return to rotation. IPv6 has only `::1` to spare, from which Aegis accepts that
+    /// header by default. A hold cannot cut these connections, because it begins between deliveries.
+    fn replay_source(&self) -> IpAddr {
+        let changes = self.rate_limits.load(Ordering::Relaxed);
+        match fence_source(self.database.ip()) {
+            IpAddr::V4(source) => {
+                let mut octets = source.octets();
+                octets[3] = octets[3].wrapping_add(changes);
+                octets.into()
+            }
+            source if changes.is_multiple_of(2) => source,
+            IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+        }
+    }
+
     /// Sends a request on a new connection. The error is `InDoubt` if the database may have
     /// received it, and `NotApplied` otherwise.
     pub(crate) async fn send(
         &self,
         request: Request<Body>,
     ) -> Result<Response<Incoming>, Delivery> {
-        let stream = self.connect().await.map_err(|_| Delivery::NotApplied)?;
+        self.send_from(fence_source(self.database.ip()), request)
+            .await
+    }
+
+    async fn send_from(
+        &self,
+        source: IpAddr,
+        request: Request<Body>,
+    ) -> Result<Response<Incoming>, Delivery> {
+        let stream = self
+            .connect(source)
+            .await
+            .map_err(|_| Delivery::NotApplied)?;
         let handshake = http1::handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = handshake.map_err(|_| Delivery::NotApplied)?;
         tokio::spawn(connection);
@@ -117,10 +158,10 @@ impl Upstream {
             .map_err(|_| Delivery::InDoubt)
     }
 
-    async fn connect(&self) -> io::Result<TcpStream> {
+    async fn connect(&self, source: IpAddr) -> io::Result<TcpStream> {
         let socket = own_socket(self.database.ip())?;
         if self.is_fenced {
-            socket.bind((fence_source(self.database.ip()), 0).into())?;
+            socket.bind((source, 0).into())?;
         }
         socket.connect(self.database).await
     }
