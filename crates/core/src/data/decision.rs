@@ -14,6 +14,7 @@ use super::conversion::{Outcome, convert};
 use super::copy::{CopyId, CopyKind};
 use super::evidence::{self, Evidence, lost_with_process};
 use super::facts::{Facts, Files, Live, Stop, Storage, Trial};
+use super::other_files::{self, PATH_PREFIX};
 use super::reading::{Amount, Loss, Reading, merge, models_of};
 use super::reasons::{Action, Consent, Finding, Hold};
 use super::situation::Situation;
@@ -32,6 +33,9 @@ pub struct Start {
     /// What the target of a rollback read in its trial, without the models that it could not.
     #[serde(default)]
     pub readable: Option<Reading>,
+    /// The entries that no model explains and that need no further trial.
+    #[serde(skip)]
+    pub cleared_entries: BTreeSet<String>,
     pub findings: Vec<Finding>,
 }
 
@@ -45,6 +49,19 @@ pub struct Restore {
 }
 
 impl Start {
+    /// Returns the copy to whose state single models return.
+    pub(super) fn restored_copy(&self) -> Option<&CopyId> {
+        let has_model = |restore: &&Restore| {
+            restore
+                .models
+                .iter()
+                .flatten()
+                .any(|it| !it.starts_with(PATH_PREFIX))
+        };
+        let mut copies = self.restores.iter().filter(has_model).map(|it| &it.copy);
+        copies.find(|copy| !copy.is_converted())
+    }
+
     /// Returns the start that follows the restore of a `--back-up-data` copy.
     pub fn on_whole_copy(copy: &CopyId) -> Self {
         Self {
@@ -76,6 +93,12 @@ pub fn decide(facts: &Facts) -> Result<Start, Stop> {
     }
 }
 
+/// Confirms or refuses an earlier decision, now that the database has exited and saved everything.
+pub(super) fn decide_after_stop(facts: &Facts, mut start: Start) -> Result<Start, Stop> {
+    let losses = other_files::evidence::losses(facts, &mut start)?;
+    require_consent(facts, start, losses)
+}
+
 fn choose_start(facts: &Facts) -> Result<Start, Stop> {
     let mut start = Start::default();
     if let Situation::Fenced { copy, .. } = &facts.situation {
@@ -89,6 +112,7 @@ fn choose_start(facts: &Facts) -> Result<Start, Stop> {
         _ if facts.task.is_rollback => roll_back(facts, &mut start)?,
         _ => go_forward(facts, &mut start)?,
     };
+    losses = merge(losses, other_files::evidence::losses(facts, &mut start)?);
     // What the export holds does not depend on the target reading it from the files.
     if facts.unexportable.is_some() {
         losses.retain(|loss| !facts.layout.in_memory.contains(&loss.model));
@@ -101,10 +125,15 @@ fn choose_start(facts: &Facts) -> Result<Start, Stop> {
     let none = BTreeSet::new();
     let survivors = start.survivors.as_ref().or(facts.survivors());
     let losses = merge(losses, lost_with_process(facts, survivors.unwrap_or(&none)));
+    require_consent(facts, start, losses)
+}
+
+/// Returns `start` if the policy accepts every loss.
+fn require_consent(facts: &Facts, mut start: Start, losses: Vec<Loss>) -> Result<Start, Stop> {
     let policy = &facts.task.policy;
     let (accepted, refused): (Vec<_>, Vec<_>) = losses
         .into_iter()
-        .partition(|loss| policy.accepts(&loss.model));
+        .partition(|loss| facts.accepts(&loss.model));
     if refused.is_empty() {
         let accepted = accepted.into_iter().map(Finding::Accepted);
         start.findings.extend(accepted);
@@ -150,7 +179,8 @@ fn without_directory(facts: &Facts) -> Result<Vec<Loss>, Stop> {
         (Live::Stopped, _) => Ok(Vec::new()),
         (Live::Counted(live), Storage::Memory) => Ok(live.losses(&Reading::default())),
         (Live::Uncounted { .. }, Storage::Memory) => {
-            let models = facts.layout.restorable.union(&facts.layout.in_memory);
+            let stored = &facts.layout.restorable - &facts.layout.in_other_files;
+            let models = stored.union(&facts.layout.in_memory);
             let loss = |model: &String| Loss::new(model, Amount::Uncounted);
             Ok(models.map(loss).collect())
         }
@@ -202,9 +232,16 @@ fn go_forward(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
 fn roll_back(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
     let copy = facts.targets_copy(CopyKind::BeforeUpdate);
     let is_writer = facts.writer == facts.task.target;
+    // Unchanged files say nothing about a model that is saved only later.
+    let has_unsaved_model = facts.counted().is_some_and(|live| {
+        live.states
+            .iter()
+            .any(|(model, state)| state.saves_late && live.has_records(model))
+    });
     let gets_own_files = match (&facts.situation, copy) {
         (Situation::Verified, _) => is_writer && facts.live == Live::Stopped,
         (Situation::Fenced { .. }, _) if is_writer => true,
+        _ if has_unsaved_model && !is_writer => false,
         (_, Some(copy)) => facts.changed_since(copy)?.is_empty(),
         (_, None) => false,
     };
@@ -241,7 +278,9 @@ fn roll_back(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
     });
     let interrupted = convert_unreadable(facts, &mut evidence, start)?;
     let unsaved = std::mem::take(&mut evidence.unsaved);
-    let losses = [unsaved, restore_unreadable(facts, copy, evidence, start)?].concat();
+    let uncounted = written_without_route(facts, copy, evidence.target.ok())?;
+    let unreadable = restore_unreadable(facts, copy, evidence, start)?;
+    let losses = [unsaved, merge(unreadable, uncounted)].concat();
     // Consent is not requested for a loss that another attempt may avoid.
     let lost = models_of(&losses);
     match interrupted
@@ -251,6 +290,29 @@ fn roll_back(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
         Some((model, why)) => Err(Hold::NotConverted { model, why }.into()),
         None => Ok(losses),
     }
+}
+
+/// Returns the models that have been written since the copy, but that neither binary can count.
+/// The route is then renamed or mistyped, and nothing shows that the target reads them (R13).
+fn written_without_route(
+    facts: &Facts,
+    copy: Option<&CopyId>,
+    target: Option<&Reading>,
+) -> Result<Vec<Loss>, Stop> {
+    let (Some(live), Some(copy), Some(target)) = (facts.counted(), copy, target) else {
+        return Ok(Vec::new());
+    };
+    let mut losses = Vec::new();
+    for model in live.uncounted() {
+        if facts.writer != facts.task.target
+            && target.lacks(&model)
+            && target.uncounted().contains(&model)
+            && facts.changed_since(copy)?.contains(&model)
+        {
+            losses.push(Loss::new(&model, Amount::Uncounted));
+        }
+    }
+    Ok(losses)
 }
 
 /// Converts what the target cannot read, and removes that from the evidence. Returns the models
@@ -307,10 +369,16 @@ fn restore_unreadable(
         (Err(_), Some(copy)) => (facts.changed_since(copy)?, Vec::new()),
         (Ok(reading), _) => {
             start.survivors = Some(survivors(facts, reading));
-            let (restorable, others): (Vec<_>, Vec<_>) = evidence
-                .unreadable
-                .into_iter()
-                .partition(|loss| copy.is_some() && facts.layout.restorable.contains(&loss.model));
+            let (restorable, others): (Vec<_>, Vec<_>) =
+                evidence
+                    .unreadable
+                    .into_iter()
+                    .partition(|Loss { model, .. }| {
+                        // The files of a model that the target lacks stay in place for the next roll.
+                        copy.is_some()
+                            && facts.layout.restorable.contains(model)
+                            && !reading.lacks(model)
+                    });
             (models_of(&restorable), others)
         }
     };
@@ -334,7 +402,7 @@ fn roll_back_unrehearsed(facts: &Facts, copy: Option<&CopyId>, start: &mut Start
     let Some(copy) = copy.filter(|_| !models.is_empty()) else {
         return missing;
     };
-    let changes = uncounted_changes(&models);
+    let changes = uncounted_changes(&(&models & &facts.task.policy.accept_loss));
     start.restores.push(Restore {
         copy: copy.clone(),
         models: Some(models),
@@ -390,7 +458,8 @@ fn restore_chosen_copy(facts: &Facts, copy: &CopyId, start: &mut Start) -> Resul
         expected = Some(reading.clone());
     }
     let loss = |model: &String| Loss::new(model, Amount::ChangesSince(copy.clone()));
-    let changes = models.iter().map(loss).collect();
+    let named = models.intersection(&facts.task.policy.accept_loss);
+    let changes = named.map(loss).collect();
     start.restores.push(Restore {
         copy: copy.clone(),
         models: Some(models),
@@ -400,10 +469,10 @@ fn restore_chosen_copy(facts: &Facts, copy: &CopyId, start: &mut Start) -> Resul
 }
 
 fn accepted_restorable(facts: &Facts) -> BTreeSet<String> {
-    let accepted = facts.task.policy.accept_loss.iter();
+    let accepted = facts.task.policy.accepted(&facts.layout.in_other_files);
     let has_files =
         |model: &&String| facts.layout.restorable.contains(*model) || *model == OTHER_FILES;
-    accepted.filter(has_files).cloned().collect()
+    accepted.iter().filter(has_files).cloned().collect()
 }
 
 fn uncounted_changes(models: &BTreeSet<String>) -> Vec<Loss> {

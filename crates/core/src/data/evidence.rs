@@ -164,7 +164,9 @@ fn unreadable(
         losses = merge(missing.collect(), damage(facts, target)?);
     }
     let counted = facts.counted();
-    let unread = counted.map_or_else(Vec::new, |live| target.newly_unread(live));
+    let unread = counted.map_or_else(Vec::new, |live| {
+        merge(live.hidden_by(target), target.newly_unread(live))
+    });
     if let Some(live) = counted {
         let mut suspected = live.losses(target);
         // The decision judges a model that is only in memory by itself.
@@ -216,7 +218,9 @@ fn unreadable(
 /// Returns the damage that the target finds in the stored models. This is all that can be known if the
 /// writer cannot be asked, or may itself have lost the data.
 fn damage(facts: &Facts, target: &Reading) -> Result<Vec<Loss>, Stop> {
-    let mut damage = target.damage_since(facts.earlier.as_ref().unwrap_or(&Reading::default()));
+    let nothing = Reading::default();
+    let earlier = facts.earlier.as_ref().unwrap_or(&nothing);
+    let mut damage = merge(target.damage_since(earlier), target.newly_ignored(earlier));
     // Without an earlier count, only a copy shows which files were unreadable before the update.
     let copies = facts
         .copies
@@ -228,7 +232,7 @@ fn damage(facts: &Facts, target: &Reading) -> Result<Vec<Loss>, Stop> {
         && let trial = Trial::new(&Files::Copy(copy.id.clone()), copy.binary.as_slice())
         && let Ok(before) = facts.trial(trial)?.step(0)
     {
-        damage = target.newly_unread(before);
+        damage = merge(target.newly_unread(before), target.newly_ignored(before));
     }
     damage.retain(|loss| !facts.layout.in_memory.contains(&loss.model));
     Ok(damage)
@@ -253,6 +257,7 @@ fn compare(facts: &Facts, control: &Reading, target: &Reading) -> Result<Vec<Los
             losses.push(loss);
         }
     }
+    let losses = merge(losses, control.emptied_by(target));
     Ok(merge(losses, control.changed_values(target)))
 }
 
@@ -317,6 +322,9 @@ pub(super) fn unrehearsed(facts: &Facts) -> Option<BTreeSet<&String>> {
     let (live, readable) = facts.counted().zip(readable.as_deref())?;
     let none = BTreeSet::new();
     let is_rehearsed = |model: &String| {
+        if facts.layout.in_other_files.contains(model) && readable.lacks(model) {
+            return live.total(model) == Some(0);
+        }
         let [now, then] = [live, readable].map(|it| it.encodings.get(model).unwrap_or(&none));
         readable.items(model).is_some()
             && now.is_subset(then)
@@ -397,8 +405,9 @@ pub(super) fn cost_of_restore<'a>(
         reads_all && !has_unread_file && saved.has_same_records(model, current)
     };
     let loss = |model: &String| {
-        let now = facts.counted().or(current).and_then(|now| now.total(model));
-        let copy = restored.total(model);
+        let now = facts.counted().or(current);
+        let now = now.and_then(|now| now.total_with_expiring(model));
+        let copy = restored.total_with_expiring(model);
         let [unread, known] = [target, Some(restored)].map(|it| it?.unread_files.get(model));
         let is_new = |file: &&String| known.is_none_or(|known| !known.contains(*file));
         let unread = unread

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::copy::{CopyId, CopyInfo, CopyKind, newest};
+use super::other_files::{History, OtherFiles};
 use super::reading::{Loss, Reading};
 use super::reasons::Hold;
 use super::situation::Situation;
@@ -28,6 +29,7 @@ pub struct Facts {
     /// What the process holds in memory and the host cannot export. `None` if it exports nothing.
     pub unexportable: Option<Vec<Loss>>,
     pub copies: Vec<CopyInfo>,
+    pub file_history: History,
     pub answers: Answers,
 }
 
@@ -50,6 +52,9 @@ pub struct Layout {
     pub storage: Storage,
     /// The models whose files are known, so that each can be restored alone.
     pub restorable: BTreeSet<String>,
+    /// The models that `--accept-loss other-files` also covers, because a host that does not know
+    /// them counts their files among the other files.
+    pub in_other_files: BTreeSet<String>,
     /// The models that a restart loses, unless a rehearsal shows otherwise.
     pub in_memory: BTreeSet<String>,
     /// The models whose values a trial can compare.
@@ -94,6 +99,8 @@ pub struct Trial {
     pub binaries: Vec<Digest>,
     /// The models whose content the first two binaries also hash.
     pub digests: BTreeSet<String>,
+    /// The last binary is stopped cleanly, like the others.
+    pub stops_last: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,6 +110,9 @@ pub struct TrialOutcome {
     pub steps: Vec<Result<Reading, String>>,
     /// The models whose files changed during every attempt to copy them.
     pub torn: BTreeSet<String>,
+    /// The files that no model explains, after each clean stop.
+    #[serde(default)]
+    pub stops: Vec<OtherFiles>,
 }
 
 /// The export of one model into a copy of its own.
@@ -125,6 +135,8 @@ pub enum Question {
     Trial(Trial),
     /// Which models' live files differ from those in this copy?
     Changes(CopyId),
+    /// Which of these files does no model explain?
+    OtherFiles(Files),
     /// What does the live database hold by now?
     Recount,
     /// What does it hold once it has saved again? This discards the answers to all other questions.
@@ -137,6 +149,7 @@ pub enum Question {
 pub struct Answers {
     pub trials: BTreeMap<Trial, Result<TrialOutcome, Unknown>>,
     pub changes: BTreeMap<CopyId, BTreeSet<String>>,
+    pub other_files: BTreeMap<Files, OtherFiles>,
     pub conversions: BTreeMap<String, Result<Converted, Unknown>>,
     pub recount: Option<Result<Reading, Unknown>>,
     /// One reading for each save that was awaited.
@@ -162,6 +175,14 @@ impl Trial {
             files: files.clone(),
             binaries: binaries.to_vec(),
             digests: BTreeSet::new(),
+            stops_last: false,
+        }
+    }
+
+    pub(super) fn with_stops(files: &Files, binaries: &[Digest]) -> Self {
+        Self {
+            stops_last: true,
+            ..Self::new(files, binaries)
         }
     }
 }
@@ -178,6 +199,11 @@ impl TrialOutcome {
 impl Facts {
     pub(super) fn files(&self) -> Files {
         self.situation.files()
+    }
+
+    pub(super) fn accepts(&self, model: &str) -> bool {
+        let accepted = self.task.policy.accepted(&self.layout.in_other_files);
+        accepted.contains(model)
     }
 
     pub(super) fn is_rehearsal(&self) -> bool {
@@ -237,7 +263,7 @@ impl Facts {
             losses.any(|Loss { model, .. }| {
                 !(outcome.torn.contains(&model)
                     || self.layout.in_memory.contains(&model)
-                    || self.task.policy.accepts(&model))
+                    || self.accepts(&model))
             })
         })
     }

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::carry::{Export, ExportMode, Exported, MemoryState};
 use super::copy::{CopyId, CopyInfo, CopyKind};
-use super::facts::{Conversion, Layout, Trial, TrialOutcome};
+use super::facts::{Conversion, Files, Layout, Trial, TrialOutcome};
+use super::other_files::OtherFiles;
 use super::reading::Reading;
 use super::reasons::Finding;
 use super::records::Records;
@@ -107,8 +108,11 @@ pub trait DataHost {
     /// Returns the models whose live files differ from the copy's, including `OTHER_FILES`.
     async fn changed_models(&mut self, copy: &CopyId) -> Result<BTreeSet<String>, Unknown>;
 
+    /// Lists the files that no model explains. Empty for a database whose files are not judged.
+    async fn other_files(&mut self, files: &Files) -> Result<OtherFiles, Unknown>;
+
     /// Makes the files of `models`, or all files, equal to the copy's. No binary can start from this
-    /// call until the host next starts one.
+    /// call until the host next starts one. `models` may include entries with `PATH_PREFIX`.
     async fn restore(
         &mut self,
         copy: &CopyId,

@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `reading`, `fingerprint` | What a binary read from some files, and the comparison of two readings |
 //! | `task`, `situation`, `facts`, `evidence`, `unsaved`, `conversion`, `decision` | The decision before a start |
+//! | `other_files` | The files that no model explains |
 //! | `carry` | What only the running process holds |
 //! | `replication` | Whether the node has missed writes that its peers replicated |
 //! | `verification` | The verdict after a start |
@@ -26,6 +27,7 @@ pub mod expiry;
 pub mod facts;
 pub mod fingerprint;
 pub mod host;
+pub mod other_files;
 pub mod procedure;
 pub mod reading;
 pub mod reasons;

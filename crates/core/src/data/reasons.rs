@@ -339,7 +339,7 @@ impl fmt::Display for Finding {
             Self::Forgotten(kinds) => write!(f, "a restart forgets: {}", kinds.join(", ")),
             Self::Unclaimed(files) => write!(
                 f,
-                "not checked, because no model claims them: {}",
+                "checked only as files, because no model claims them: {}",
                 files.join(", ")
             ),
             Self::NotSurveyed(why) => write!(

@@ -9,10 +9,12 @@ use super::copy::CopyId;
 use super::decision::{Restore, Start};
 use super::expiry::Retained;
 use super::host::Fence;
+use super::other_files::History;
 use super::reading::{Loss, Reading, models_of};
 use super::reasons::{Finding, Hold};
 use super::status::DataStatus;
 use crate::base::digest::Digest;
+use crate::base::ids::Generation;
 use crate::data::task::DataTask;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +30,7 @@ pub struct Records {
     pub rehearsed: Option<(Digest, BTreeSet<String>)>,
     /// The target and the writer of the last rehearsed rollback, and what that target can read.
     pub readable: Option<([Digest; 2], Reading)>,
+    pub file_history: History,
     pub restart: Option<Restart>,
     pub carry: Carry,
     /// The last plan accepted that this host misses replicated writes. So does its automatic rollback.
@@ -166,6 +169,15 @@ impl Records {
             !restart.unfinished.is_empty()
                 || restart.pending.is_some() && restart.task.target == binary
         })
+    }
+
+    /// Forgets the refusal of a rollback, unless the task only starts the `current` binary again after
+    /// it. `status` must then still print the consent that the rollback needs.
+    pub(super) fn clear_refusal(&mut self, task: &DataTask, current: Digest) {
+        let is_fallback = task.policy.recovery
+            && task.generation == Generation::default()
+            && task.target == current;
+        self.refused_rollback.take_if(|_| !is_fallback);
     }
 
     /// Whether the restart in progress has converted a model.

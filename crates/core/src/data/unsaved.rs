@@ -28,7 +28,8 @@ pub(super) fn find(
             || live.is_approximate(model)
             || live.unsaved.contains(model)
             || facts.layout.in_memory.contains(model)
-            || facts.task.policy.accepts(model))
+            || live.awaits_save(model, trials[1])
+            || facts.accepts(model))
     });
     let [mut renamed, in_control] = trials.map(|trial| renamed_tables(&held, trial));
     renamed.retain(|table| in_control.contains(table));

@@ -123,6 +123,7 @@ impl From<Hold> for Failure {
         };
         Self {
             is_own: !matches!(hold, Hold::Missing(_)),
+            is_refusal: matches!(hold, Hold::WouldLose { .. }),
             ..Self::new(kind, hold.to_string())
         }
     }

@@ -2,7 +2,8 @@
 //! `docs/internals/invariants.md`).
 //!
 //! A host refuses a binary that the database's group no longer accepts. If the database does not
-//! report that, and the old binary fails to start, the host reinstalls the binary that worked.
+//! report that, and the old binary fails to start, the host reinstalls the binary that worked. It
+//! does the same if the data checks refuse the rollback after the stop.
 
 use super::context::{Flow, StepContext};
 use super::input::HealthProbe;
@@ -55,18 +56,30 @@ pub(super) fn refuse_old_version(
 
 /// Records the running binary before a rollback replaces it, if it works: it responds, has not
 /// crashed, and is not suspected of losing data.
-///
-/// A rollback that restores the whole data directory, or that undoes a hard fork, has no fallback.
 pub(super) fn record_working_binary(context: &mut StepContext, work: &Work) {
-    let is_reversible = work.is_rollback()
-        && !work.intent.hard_fork
-        && work.intent.backup_to_restore.is_none()
-        && context.ledger.data_copy.is_none();
     let works = |it: &&HealthProbe| it.responds() && !context.memory.has_crashed(it);
     let probe = context.memory.probe.as_ref().filter(works);
     let digest = probe.and_then(|it| it.database.digest);
-    let digest = digest.filter(|_| is_reversible && !data_checks::is_comparison_due(context));
+    let digest =
+        digest.filter(|_| is_reversible(context, work) && !data_checks::is_comparison_due(context));
     context.update_work(|work| work.working_binary = digest);
+}
+
+/// Records the binary that a rollback has stopped, because the data checks then refused the target.
+/// No other binary reads all the data, so it is started again even if it was unhealthy.
+pub(super) fn record_stopped_binary(context: &mut StepContext, work: &Work) {
+    let digest = work
+        .previous_binary
+        .filter(|_| is_reversible(context, work));
+    context.update_work(|work| work.working_binary = digest);
+}
+
+/// A rollback that restores the whole data directory, or that undoes a hard fork, has no fallback.
+fn is_reversible(context: &StepContext, work: &Work) -> bool {
+    work.is_rollback()
+        && !work.intent.hard_fork
+        && work.intent.backup_to_restore.is_none()
+        && context.ledger.data_copy.is_none()
 }
 
 /// Returns the binary that worked, if the rollback target has since failed to start or to verify.

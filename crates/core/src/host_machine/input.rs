@@ -236,6 +236,9 @@ pub struct Failure {
     /// about the release (R14).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_own: bool,
+    /// The data checks refuse to proceed without an operator's consent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_refusal: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -297,6 +300,7 @@ impl Failure {
             kind,
             detail: detail.into(),
             is_own: false,
+            is_refusal: false,
         }
     }
 }

@@ -192,7 +192,7 @@ pub(super) fn handle_recovery_result(
         Report::Noticed(
             if restoring.is_some_and(|(_, digest)| fallback::binary(context) == Some(digest)) {
                 Notice::ActedIsolated {
-                    detail: format!("the rollback target did not start, so this host {outcome}"),
+                    detail: format!("the rollback failed after the stop, so this host {outcome}"),
                 }
             } else if probes::is_isolated(context) || context.memory.recovery_began_isolated {
                 Notice::ActedIsolated {

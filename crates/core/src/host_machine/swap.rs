@@ -247,7 +247,10 @@ pub(super) fn unplanned_start(context: &StepContext, digest: Digest) -> Effect {
 fn start(context: &mut StepContext, work: &Work, target_digest: Digest) -> Flow {
     let deadlines = &work.intent.deadlines;
     if let Some(failure) = &work.failure {
-        if work.failed_attempts > deadlines.restart_retries {
+        if failure.is_refusal {
+            fallback::record_stopped_binary(context, work);
+        }
+        if failure.is_refusal || work.failed_attempts > deadlines.restart_retries {
             return work::fail_with_effect_error(
                 context,
                 Step::Restarting,

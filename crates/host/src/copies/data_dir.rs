@@ -79,6 +79,20 @@ impl DataDir {
         Ok(directory)
     }
 
+    /// Opens the files of a copy with this process's rights. The caller must follow no link in them.
+    pub(crate) fn open_copy(path: &Path) -> Result<Self, Error> {
+        Ok(Self {
+            handle: open_directory(path).map_err(io_context("open", path))?,
+            path: path.to_owned(),
+            owner: None,
+        })
+    }
+
+    /// Whether a file is root's although the database runs as another user.
+    pub(crate) fn is_foreign(&self, metadata: &Metadata) -> bool {
+        self.owner.is_some() && metadata.uid() == 0
+    }
+
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -274,7 +288,7 @@ pub(super) fn open_directory(path: &Path) -> io::Result<File> {
 
 /// Lists the directory at `path`, whose place in the data directory is `directory`. At the top
 /// level, it omits the database's own backups, `lost+found` and this tool's files.
-pub(super) fn data_entries(path: &Path, directory: &Path) -> io::Result<BTreeSet<PathBuf>> {
+pub(crate) fn data_entries(path: &Path, directory: &Path) -> io::Result<BTreeSet<PathBuf>> {
     let is_data = |name: &OsString| {
         let name = name.to_string_lossy();
         !directory.as_os_str().is_empty()
@@ -312,7 +326,7 @@ pub(super) fn copy_attributes(from: &File, to: &File) -> io::Result<()> {
     to.set_modified(metadata.modified()?)
 }
 
-pub(super) fn check_depth(entry: &Path) -> io::Result<()> {
+pub(crate) fn check_depth(entry: &Path) -> io::Result<()> {
     if entry.components().count() < DEPTH_MAX {
         Ok(())
     } else {

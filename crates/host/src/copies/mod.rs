@@ -9,5 +9,6 @@ mod restore;
 mod store;
 
 pub use self::data_dir::DataDir;
+pub(crate) use self::data_dir::{check_depth, data_entries};
 pub use self::restore::SavedFiles;
 pub use self::store::{EXPORT, SCRATCH, Store};

@@ -6,10 +6,13 @@ use std::path::{Path, PathBuf};
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::OTHER_FILES;
 use aegis_updates_core::data::copy::{CopyId, CopyKind};
+use aegis_updates_core::data::facts::Files;
+use aegis_updates_core::data::other_files::{OtherFiles, PATH_PREFIX, entry_of};
 use aegis_updates_core::data::unknown::Unknown;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::other_files::Scope;
 use crate::adapter::Adapter;
 use crate::binary::free_space;
 use crate::copies::{DataDir, Store};
@@ -32,6 +35,8 @@ pub enum FileJob {
     List,
     /// Reads what the adapter needs to know about the live files.
     Survey,
+    /// Lists the files that no model explains.
+    OtherFiles(Files),
     CheckRoom {
         copies: u64,
     },
@@ -96,8 +101,22 @@ impl FileJob {
         let data = location.open()?;
         let store = || Store::create(&data).map_err(io_failure);
         let model_files = adapter.model_files();
+        let scope = Scope::of(adapter);
         let result = match self {
             Self::Survey => adapter.survey(&data).map(|survey| json!(survey)),
+            Self::OtherFiles(files) => {
+                let listing = match (&scope, files) {
+                    (None, _) => Ok(OtherFiles::new()),
+                    (Some(scope), Files::Live) => scope.list(&data, true),
+                    (Some(scope), Files::Copy(copy)) => {
+                        let store = store()?;
+                        store
+                            .files_of(copy)
+                            .and_then(|it| scope.list(&DataDir::open_copy(&it.directory)?, false))
+                    }
+                };
+                listing.map(|files| json!(files))
+            }
             Self::List => store()?.list().map(|copies| json!(copies)),
             Self::CheckRoom { copies } => {
                 return check_room(&data, &store()?, *copies).map(|()| Value::Null);
@@ -119,7 +138,13 @@ impl FileJob {
             Self::Restore { copy, models } => {
                 let restores = |path: &Path| {
                     let models = models.as_ref();
-                    models.is_none_or(|models| models.contains(model_of(&model_files, path)))
+                    let entry = format!("{PATH_PREFIX}{}", entry_of(&path.to_string_lossy()));
+                    // A model may claim a part of the entry, and that part stays as it is.
+                    let is_unexplained = scope.as_ref().is_some_and(|it| it.contains(path));
+                    models.is_none_or(|models| {
+                        models.contains(model_of(&model_files, path))
+                            || is_unexplained && models.contains(&entry)
+                    })
                 };
                 let store = store()?;
                 let restored = store

@@ -9,12 +9,14 @@
 //! |---|---|
 //! | `trial`, `sandbox` | Runs binaries on a copy of the data, in private namespaces |
 //! | `file_jobs` | Copies, restores and compares files |
+//! | `other_files` | Measures the files that no model explains |
 //! | `conversion` | Exports documents for the previous binary |
 //! | `listener` | Refuses clients and stores replicated writes |
 
 mod conversion;
 pub(crate) mod file_jobs;
 pub(crate) mod listener;
+pub(crate) mod other_files;
 pub(crate) mod sandbox;
 pub(crate) mod tools;
 pub(crate) mod trial;

@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::conversion;
 use super::file_jobs::{Location, check_room, model_of};
+use super::other_files::{Scope, Watch, list_after_stop};
 use super::sandbox::{self, Confinement, PRIVATE_TMPFS};
 use super::tools::{describe_failure, run_tool, tool_command};
 use crate::adapter::Adapter;
@@ -37,9 +38,6 @@ use crate::system::wall_clock::unix_ms;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const LOG_LINES: usize = 5;
 
-/// What each binary read, or how it failed.
-type Steps = Vec<Result<Reading, String>>;
-
 /// The input of a trial: which data to copy, and which binaries to run on it.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct TrialJob {
@@ -48,6 +46,9 @@ pub struct TrialJob {
     pub steps: Vec<Step>,
     /// The models whose content the first two steps also hash.
     pub digests: BTreeSet<String>,
+    /// The last binary is stopped cleanly, like the others.
+    #[serde(default)]
+    pub stops_last: bool,
     /// What the only step exports.
     #[serde(default)]
     pub conversion: Option<Conversion>,
@@ -114,15 +115,15 @@ pub async fn run(
             sleep(POLL_INTERVAL * 5).await;
         }
     };
-    let steps = tokio::select! {
-        steps = enter_namespaces() => steps,
+    let outcome = tokio::select! {
+        outcome = enter_namespaces() => outcome,
         () = cancelled => Err(Unknown::failed("it was cancelled")),
     };
-    let steps = match (steps, &trial.conversion) {
-        (Ok(steps), Some(job)) if steps.iter().all(Result::is_ok) => {
-            conversion::keep(job, &data, &store).map(|()| steps)
+    let outcome = match (outcome, &trial.conversion) {
+        (Ok(outcome), Some(job)) if outcome.steps.iter().all(Result::is_ok) => {
+            conversion::keep(job, &data, &store).map(|()| outcome)
         }
-        (steps, _) => steps,
+        (outcome, _) => outcome,
     };
     // A killed binary can still be writing for a moment.
     if store.remove_scratch().is_err() {
@@ -143,13 +144,13 @@ pub async fn run(
     let torn = torn.map(|path| model_of(&model_files, path));
     let torn = torn.filter(|model| *model != OTHER_FILES);
     Ok(TrialOutcome {
-        steps: steps?,
         torn: torn.map(str::to_owned).collect(),
+        ..outcome?
     })
 }
 
 /// Runs this program again in the namespaces, where it calls `run_isolated`, and parses its output.
-async fn enter_namespaces() -> Result<Steps, Unknown> {
+async fn enter_namespaces() -> Result<TrialOutcome, Unknown> {
     let failed = |error: std::io::Error| Unknown::failed(error.to_string());
     let mut command = sandbox::unshare();
     command
@@ -168,7 +169,7 @@ async fn enter_namespaces() -> Result<Steps, Unknown> {
     let _lifeline = child.stdin.take();
     let output = child.wait_with_output().await.map_err(failed)?;
     match serde_json::from_slice(&output.stdout) {
-        Ok(steps) => steps,
+        Ok(outcome) => outcome,
         // Either this host allows no sandbox at all, or this one was killed.
         Err(_) => sandbox::probe()
             .await
@@ -203,7 +204,7 @@ async fn run_steps(
     trial: &TrialJob,
     adapter: &Adapter,
     install: &Install,
-) -> Result<Steps, Unknown> {
+) -> Result<TrialOutcome, Unknown> {
     let root = Owner {
         user: 0,
         group: 0,
@@ -213,18 +214,25 @@ async fn run_steps(
     sandbox::isolate(&trial.location.path, owner, &trial.confinement).await?;
     let data = DataDir::open(&trial.location.path, Some(owner.cloned().unwrap_or(root)));
     let data = data.map_err(io_failure)?;
-    let (mut results, mut known_items) = (Steps::new(), trial.known_items.clone());
+    let (mut outcome, mut known_items) = (TrialOutcome::default(), trial.known_items.clone());
     let began_unix_ms = unix_ms();
     let mut restart_began = Instant::now();
     for (index, step) in trial.steps.iter().enumerate() {
         let directory = Path::new(PRIVATE_TMPFS).join(index.to_string());
         let mut launch = step.launch.clone();
         adapter.add_trial_login(&data, &mut launch.environment)?;
+        // The last binary usually needs no clean stop, because no later step reads its data.
+        let stops = trial.stops_last || index + 1 < trial.steps.len();
+        let scope = Scope::of(adapter).filter(|_| stops);
+        let watch = scope
+            .as_ref()
+            .and_then(|it| Watch::start(&data, &it.list(&data, true).ok()?));
+        let started_unix_ms = unix_ms();
         let started = start(&step.release, &launch, &directory, install).await;
         let mut child = started.map_err(Unknown::unavailable)?;
-        let is_last = index + 1 == trial.steps.len();
         let inspect = async || {
-            let (mut reading, survey) = count(adapter, &data, &known_items).await?;
+            let (mut reading, survey) =
+                count(adapter, &data, &known_items, started_unix_ms).await?;
             for model in trial.digests.iter().filter(|_| index < 2) {
                 if let Some((aegis, items)) = adapter.as_aegis().ok().zip(reading.items(model)) {
                     let content = aegis
@@ -266,17 +274,25 @@ async fn run_steps(
         };
         result.iter().for_each(|reading| known_items.add(reading));
         restart_began = Instant::now();
-        // The last binary needs no clean stop, because no later step reads its data.
-        if result.is_ok() && !is_last {
+        if result.is_ok() && stops {
             result = stop(&mut child, trial.stop_timeout).await.and(result);
+            if let Ok(reading) = &mut result {
+                adapter.survey_stopped(&data, reading);
+            }
+        }
+        if let Some(scope) = scope.filter(|_| result.is_ok()) {
+            let files = list_after_stop(&scope, &data, watch).map_err(io_failure)?;
+            outcome.stops.push(files);
         }
         let has_failed = result.is_err();
-        results.push(result.map_err(|why| append_log_tail(why, &directory.join("log"))));
+        outcome
+            .steps
+            .push(result.map_err(|why| append_log_tail(why, &directory.join("log"))));
         if has_failed {
             break;
         }
     }
-    Ok(results)
+    Ok(outcome)
 }
 
 /// Places the step's release in `directory` and starts it, with its output in `directory/log`.
@@ -367,6 +383,7 @@ async fn count(
     adapter: &Adapter,
     data: &DataDir,
     known_items: &KnownItems,
+    started_unix_ms: u64,
 ) -> Result<(Reading, Survey), Unknown> {
     let context = Context {
         server: Server::Trial,
@@ -375,7 +392,9 @@ async fn count(
         unix_ms: unix_ms(),
     };
     // The survey blocks, so it must not run while a request's timeout does.
-    let survey = adapter.survey(data).map_err(io_failure);
+    let survey = Survey::after_start(started_unix_ms, || adapter.survey(data))
+        .await
+        .map_err(io_failure);
     let (reading, survey) = adapter.count(&context, async { survey }).await?;
     if reading.refused().count() == reading.models.len() {
         let why = reading.refused().next().map(|(_, why)| why.clone());

@@ -38,6 +38,7 @@ use aegis_updates_core::host_machine::{
     DataCopy, DataEffect, DataOutcome, DataTask, Failure, FailureKind, Ledger, Protection,
 };
 use aegis_updates_core::plans::data_policy::REPLICATED_WRITES;
+use aegis_updates_core::plans::version::is_below;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -116,7 +117,13 @@ impl Protector {
                 let rehearsed = self.rehearse(&mut session, task);
                 let prepared = cancel.run_until_cancelled(rehearsed).await;
                 let prepared = prepared.ok_or_else(Failure::cancelled)??;
-                DataOutcome::from_rehearsal(&prepared.findings, &task.policy)
+                let mut outcome = DataOutcome::from_rehearsal(&prepared.findings, &task.policy);
+                if prepared.is_checked && self.adapter.as_aegis().is_ok() {
+                    outcome
+                        .notes
+                        .extend(task.version.as_deref().and_then(untested_note));
+                }
+                outcome
             }
             DataEffect::Protect(task) => {
                 let prepared = procedure::protect(&mut session, task).await?;
@@ -290,3 +297,14 @@ impl Protector {
 }
 
 const EXPIRY_RETRY_MS: u64 = 600_000;
+/// The newest real Aegis that the tests run. No check depends on it.
+const NEWEST_TESTED_AEGIS: &str = "0.3.0";
+
+fn untested_note(version: &str) -> Option<String> {
+    is_below(NEWEST_TESTED_AEGIS, version).then(|| {
+        format!(
+            "Aegis {version} is newer than any version that aegis-updates was tested with \
+             ({NEWEST_TESTED_AEGIS}); see docs/reference/aegis-versions.md"
+        )
+    })
+}

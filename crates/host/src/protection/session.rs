@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::carry::{Export, ExportMode, Exported, MemoryState};
 use aegis_updates_core::data::copy::{CopyId, CopyInfo, CopyKind};
-use aegis_updates_core::data::facts::{Conversion, Layout, Storage, Trial, TrialOutcome};
+use aegis_updates_core::data::facts::{Conversion, Files, Layout, Storage, Trial, TrialOutcome};
 use aegis_updates_core::data::host::{DataHost, Fence, Process, Sampling};
+use aegis_updates_core::data::other_files::OtherFiles;
 use aegis_updates_core::data::reading::Reading;
 use aegis_updates_core::data::reasons::Finding;
 use aegis_updates_core::data::records::Records;
@@ -19,8 +20,10 @@ use tokio::sync::MutexGuard;
 use super::Protector;
 use super::state::State;
 use crate::binary::install::start_lock;
+use crate::copies::Store;
 use crate::helper::Job;
 use crate::helper::file_jobs::{FileJob, Location};
+use crate::helper::other_files::Scope;
 use crate::helper::sandbox::Confinement;
 use crate::helper::trial::{self, Step, TrialJob};
 use crate::process::launch::Launch;
@@ -143,6 +146,7 @@ impl<'a> Session<'a> {
                 files: trial.files.clone(),
                 steps,
                 digests: trial.digests.clone(),
+                stops_last: trial.stops_last,
                 conversion,
                 is_background: self.is_rehearsal,
                 known_items: self.known_items(),
@@ -266,6 +270,7 @@ impl DataHost for Session<'_> {
             },
             restorable: adapter.model_files().into_keys().collect(),
             in_memory: adapter.models_in_memory(),
+            in_other_files: adapter.added_models(),
             hashable: adapter.hashable_models(),
             convertible: adapter.convertible_models(),
             saves_regularly: adapter.as_aegis().is_ok(),
@@ -285,8 +290,7 @@ impl DataHost for Session<'_> {
     }
 
     async fn has_secrets(&mut self) -> Result<bool, Unknown> {
-        let vault = self.protector.adapter.as_aegis()?.vault_status().await?;
-        Ok(vault.secret_count + vault.transit_key_count > 0)
+        self.protector.adapter.as_aegis()?.has_secrets().await
     }
 
     async fn export(&mut self, mode: ExportMode) -> Result<Exported, Unknown> {
@@ -371,6 +375,25 @@ impl DataHost for Session<'_> {
 
     async fn changed_models(&mut self, copy: &CopyId) -> Result<BTreeSet<String>, Unknown> {
         self.file_job(FileJob::Changes(copy.clone())).await
+    }
+
+    async fn other_files(&mut self, files: &Files) -> Result<OtherFiles, Unknown> {
+        let Some(scope) = Scope::of(&self.protector.adapter) else {
+            return Ok(OtherFiles::new());
+        };
+        let (path, source) = (self.known_location()?.path, files.clone());
+        let has_none = run_blocking(move || match source {
+            Files::Live => scope.is_absent_from(&path),
+            Files::Copy(copy) => Store::open(&path).is_ok_and(|store| {
+                store
+                    .files_of(&copy)
+                    .is_ok_and(|it| scope.is_absent_from(&it.directory))
+            }),
+        });
+        match has_none.await {
+            true => Ok(OtherFiles::new()),
+            false => self.file_job(FileJob::OtherFiles(files.clone())).await,
+        }
     }
 
     async fn restore(

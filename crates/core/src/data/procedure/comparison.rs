@@ -7,6 +7,7 @@ use crate::base::digest::Digest;
 use crate::data::OTHER_FILES;
 use crate::data::facts::{Files, Storage, Trial};
 use crate::data::host::{DataHost, Fence, Sampling};
+use crate::data::other_files::PATH_PREFIX;
 use crate::data::reading::{Reading, models_of};
 use crate::data::reasons::Finding;
 use crate::data::records::{Records, Restart, is_unbroken};
@@ -280,7 +281,7 @@ fn tolerance(
     let layout = host.layout();
     let mut unrecoverable = layout.in_memory;
     if layout.storage == Storage::Memory {
-        unrecoverable.extend(layout.restorable);
+        unrecoverable.extend(layout.restorable.clone());
     }
     if let Some((_, survivors)) = records.rehearsed.as_ref().filter(|it| it.0 == binary) {
         unrecoverable.retain(|model| !survivors.contains(model));
@@ -291,7 +292,12 @@ fn tolerance(
     // A restored model must be complete. The consent covered only the changes since its copy.
     let restores = restart.restores.iter();
     let restored: BTreeSet<&String> = restores.flat_map(|it| it.models.iter().flatten()).collect();
-    let accepted = restart.task.policy.accept_loss.iter();
+    let mut accepted = restart.task.policy.accepted(&layout.in_other_files);
+    // The earlier counts include the records of a log that the operator agreed to discard.
+    if accepted.contains(OTHER_FILES) && restored.iter().any(|it| it.starts_with(PATH_PREFIX)) {
+        accepted.extend(layout.restorable);
+    }
+    let accepted = accepted.iter();
     let is_restore = restart.task.is_rollback || restart.task.policy.restore_copy.is_some();
     let accepted = accepted.filter(|model| !is_restore || !restored.contains(model));
     Tolerance {

@@ -13,6 +13,7 @@
 mod carry;
 mod comparison;
 mod copies;
+mod other_files;
 mod prepare;
 mod questions;
 mod start;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::carry;
 use super::copies::{check_room, delete_conversions, whole_copy_of};
 use super::questions::answer_and_decide;
 use super::start::finish_restores;
+use super::{carry, other_files};
 use crate::data::OTHER_FILES;
 use crate::data::copy::{CopyId, CopyKind};
 use crate::data::decision::consent;
@@ -32,6 +32,7 @@ pub async fn rehearse(host: &mut impl DataHost, task: &DataTask) -> Result<Prepa
     let mut records = host.load().await?;
     let stored = records.clone();
     (records.rehearsed, records.readable) = (None, None);
+    records.file_history.cleared = None;
     let result = try_rehearse(host, &mut records, task).await;
     conclude(host, &stored, records, task, result).await
 }
@@ -127,6 +128,7 @@ async fn try_rehearse(
     if !task.is_rollback && !task.policy.rehearse_only && task.target != facts.writer {
         records.refused_rollback = None;
     }
+    other_files::remember(records, &facts, &start);
     records.rehearsed = start.survivors.map(|survivors| (task.target, survivors));
     records.readable = start.readable.map(|it| ([task.target, facts.writer], it));
     findings.extend(start.findings);
@@ -167,6 +169,7 @@ async fn try_protect(
     findings.extend(carry::export(host, records, &mut facts).await?);
     check_room_for(host, records, &facts).await?;
     let mut start = answer_and_decide(host, &mut facts).await?;
+    other_files::remember(records, &facts, &start);
     let mut restart = match records.restart.take() {
         Some(restart) if restart.started.is_some() => restart,
         earlier => {
@@ -185,12 +188,14 @@ async fn try_protect(
             }
         }
     };
-    restart.accepted.extend(task.policy.accept_loss.clone());
+    let accepted = task.policy.accepted(&facts.layout.in_other_files);
+    restart.accepted.extend(accepted);
     if let Some(survivors) = start.survivors.clone() {
         records.rehearsed = Some((task.target, survivors));
     }
     findings.append(&mut start.findings);
-    (restart.task, records.refused_rollback) = (task.clone(), None);
+    restart.task = task.clone();
+    records.clear_refusal(task, restart.started.unwrap_or(facts.writer));
     restart.pending = Some(Pending {
         start,
         fence,
@@ -307,6 +312,7 @@ pub(super) async fn observe(
             .or(records.last_reading.clone()),
         unexportable: None,
         copies,
+        file_history: records.file_history.clone(),
         answers: Answers::default(),
     })
 }
@@ -364,7 +370,11 @@ fn remarks(facts: &Facts) -> Vec<Finding> {
     let mut findings = Vec::from_iter(policy.skip_rehearsal.then_some(Finding::RehearsalSkipped));
     match &facts.live {
         Live::Counted(live) => {
-            let models: Vec<String> = live.refused().map(|(model, _)| model.clone()).collect();
+            let with_cause = |model: String| match live.refused().find(|it| *it.0 == model) {
+                Some((_, why)) => format!("{model} ({why})"),
+                None => format!("{model} (its route returns 404)"),
+            };
+            let models = Vec::from_iter(live.uncounted().into_iter().map(with_cause));
             findings.extend((!models.is_empty()).then_some(Finding::NotCounted { models }));
             let is_misspelt = |model: &&String| {
                 !live.models.contains_key(*model)

@@ -18,6 +18,15 @@ pub(super) async fn answer_and_decide(
     host: &mut impl DataHost,
     facts: &mut Facts,
 ) -> Result<Start, Hold> {
+    answer(host, facts, decide).await
+}
+
+/// Does the same for any decision.
+pub(super) async fn answer(
+    host: &mut impl DataHost,
+    facts: &mut Facts,
+    decide: impl Fn(&Facts) -> Result<Start, Stop>,
+) -> Result<Start, Hold> {
     loop {
         match decide(facts) {
             Ok(start) => return Ok(start),
@@ -29,6 +38,10 @@ pub(super) async fn answer_and_decide(
             Err(Stop::Ask(Question::Changes(copy))) => {
                 let models = host.changed_models(&copy).await?;
                 facts.answers.changes.insert(copy, models);
+            }
+            Err(Stop::Ask(Question::OtherFiles(files))) => {
+                let listing = host.other_files(&files).await?;
+                facts.answers.other_files.insert(files, listing);
             }
             Err(Stop::Ask(Question::Convert(model))) => {
                 let converted = convert(host, facts, &model).await;

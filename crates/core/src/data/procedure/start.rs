@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use super::carry::note_exit;
 use super::copies::{delete_spare, retain_replaced, whole_copy_of};
+use super::other_files::{check_after_stop, has_saved_unseen_models};
 use super::prepare::observe;
 use super::questions::answer_and_decide;
 use crate::base::digest::Digest;
 use crate::data::copy::{CopyId, CopyKind};
-use crate::data::decision::Restore;
+use crate::data::decision::{Restore, Start};
 use crate::data::facts::Storage;
 use crate::data::host::{DataHost, Process, Sampling};
 use crate::data::reading::models_of;
@@ -89,16 +90,22 @@ async fn save_and_restore(
     let pending = restart.pending.take();
     let pending = pending.filter(|_| restart.task.target == binary);
     let fence = host.fence();
+    let is_informed = pending.is_some() && !has_saved_unseen_models(host, &restart).await?;
     let pending = match pending {
         // A restore is harmless only if no client has written since it was decided. An operator's rollback
         // of `--back-up-data` discards those writes anyway.
         Some(pending)
-            if pending.start.restores.is_empty()
+            if is_informed && pending.start.restores.is_empty()
                 || pending.start.restores_whole_directory && !restart.task.policy.recovery
                 || !records.is_checked()
-                || is_unbroken(pending.fence.as_ref(), fence.as_ref()) =>
+                || is_informed && is_unbroken(pending.fence.as_ref(), fence.as_ref()) =>
         {
-            pending
+            let task = &restart.task;
+            let checked = check_after_stop(host, records, (task, process), pending.start).await;
+            let mut start = record_refusal(host, records, task, checked).await?;
+            start.findings.retain(|it| !restart.findings.contains(it));
+            restart.findings.append(&mut start.findings);
+            Pending { start, ..pending }
         }
         None if !records.is_checked() => return Ok(()),
         // The binary that ran last starts again, as it would after a crash.
@@ -113,14 +120,8 @@ async fn save_and_restore(
             }
             let task = &restart.task;
             let mut facts = observe(host, records, task, process, Sampling::Once).await?;
-            let mut start = match answer_and_decide(host, &mut facts).await {
-                Ok(start) => start,
-                Err(hold) => {
-                    records.refused_rollback = task.is_rollback.then(|| hold.clone());
-                    host.store(records).await?;
-                    return Err(hold);
-                }
-            };
+            let decided = answer_and_decide(host, &mut facts).await;
+            let mut start = record_refusal(host, records, task, decided).await?;
             // What was accepted has been reported with the first decision.
             start.findings.clear();
             let save = outdated.and_then(|outdated| outdated.save);
@@ -166,6 +167,20 @@ async fn save_and_restore(
     records.restart = Some(restart);
     host.store(records).await?;
     Ok(finish_restores(host, records).await?)
+}
+
+/// Stores why a rollback was refused, for `status`.
+async fn record_refusal(
+    host: &mut impl DataHost,
+    records: &mut Records,
+    task: &DataTask,
+    decided: Result<Start, Hold>,
+) -> Result<Start, Hold> {
+    if let Err(hold) = &decided {
+        records.refused_rollback = task.is_rollback.then(|| hold.clone());
+        host.store(records).await?;
+    }
+    decided
 }
 
 /// Copies the live files, so that the next binary cannot destroy the only instance of anything.

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::carry::{catch_up, import, lost_in_crash};
+use super::carry::{catch_up, excuse_sealed, import, lost_in_crash};
 use super::comparison::compare;
 use super::copies::{delete_conversions, expire_unusable, retain_replaced};
+use super::other_files::check_after_start;
 use crate::data::expiry::Reachable;
 use crate::data::facts::Storage;
 use crate::data::host::{DataHost, Process};
@@ -53,6 +54,12 @@ pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
         .await
         .map_err(Hold::NotVerified)?;
     verdict.missing.extend(refused);
+    excuse_sealed(host, &restart, binary, &mut verdict)
+        .await
+        .map_err(Hold::NotVerified)?;
+    check_after_start(host, &mut records, (&restart, binary), &mut verdict)
+        .await
+        .map_err(Hold::NotVerified)?;
     if !verdict.missing.is_empty() {
         restart.missing.clone_from(&verdict.missing);
         restart.started = Some(binary);
@@ -70,7 +77,8 @@ pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
     retain_lost_data(host, &mut records, &restart, &verdict.findings);
     let findings = [records.unreported, restart.findings, verdict.findings].concat();
     records.unreported = findings.iter().filter(|it| it.is_lost()).cloned().collect();
-    (records.restart, records.refused_rollback) = (None, None);
+    (records.restart, records.file_history.cleared) = (None, None);
+    records.clear_refusal(&restart.task, binary);
     (records.writer, records.last_reading) = (Some(binary), reading);
     // Stored before any copy is deleted, because the restart refers to them.
     host.store(&records).await.map_err(Hold::NotVerified)?;

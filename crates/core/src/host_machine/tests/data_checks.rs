@@ -8,7 +8,7 @@
 //! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
 //! `finish` runs until it reports a result. `rollback(false)` is the rollback of a healthy node.
 
-use super::harness::{Harness, rollback, stage, update};
+use super::harness::{Harness, new, rollback, stage, update};
 use crate::fleet::intent::Goal;
 use crate::fleet::observation::IntentResult;
 use crate::host_machine::{Failure, FailureKind, Input};
@@ -62,6 +62,25 @@ fn comparison_precedes_the_last_probe_and_clients_return_after_it() {
         harness.run_until_effect(effect);
         assert_eq!(harness.host.memory.good_probes, probes, "{effect}");
     }
+}
+
+#[test]
+fn rollback_that_is_refused_after_the_stop_starts_the_current_binary_again() {
+    let mut harness = Harness::new();
+    run_with_data_checks(&mut harness, update());
+    harness.effects.clear();
+    let refusal = Failure {
+        is_refusal: true,
+        ..Failure::new(FailureKind::Permanent, "other-files")
+    };
+    harness.failures.push(("start", refusal));
+    assert!(matches!(
+        run_with_data_checks(&mut harness, rollback(false)),
+        IntentResult::Failed { .. }
+    ));
+    harness.run_for(60_000);
+    assert_eq!(harness.model.running, Some(new().digest));
+    assert!(harness.ready && position(&harness, "replay_writes").is_some());
 }
 
 #[test]

@@ -1,0 +1,229 @@
+//! Applies `rule` in the decision before a start. It asks for a trial only if a file is at stake.
+
+use std::collections::BTreeSet;
+
+use super::rule::{Risk, Rollback, collapsed, filled_entries, has_log_name};
+use super::{OtherFiles, PATH_PREFIX, entry_of};
+use crate::base::digest::Digest;
+use crate::data::OTHER_FILES;
+use crate::data::copy::{CopyId, CopyKind};
+use crate::data::decision::{Restore, Start};
+use crate::data::facts::{Facts, Files, Live, Question, Stop, Storage, Trial, TrialOutcome};
+use crate::data::reading::{Amount, Loss};
+use crate::data::reasons::Hold;
+use crate::data::situation::Situation;
+use crate::data::unknown::Unknown;
+
+/// Returns what `start` would lose of these files, and adds the restores that such a loss entails.
+pub fn losses(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
+    if facts.layout.storage != Storage::Directory || start.restores_whole_directory {
+        return Ok(Vec::new());
+    }
+    start.cleared_entries = facts
+        .file_history
+        .cleared([facts.writer, facts.task.target]);
+    let missing = still_missing(facts, start)?;
+    let loss = if facts.survivors().is_some() && facts.live != Live::Stopped {
+        // The rehearsal has passed, and the live stop shows more than another trial would.
+        None
+    } else if facts.task.is_rollback || facts.task.policy.restore_copy.is_some() {
+        roll_back(facts, start)?
+    } else {
+        go_forward(facts, start)?
+    };
+    match missing.or(loss) {
+        Some(loss) => Ok([vec![loss], cost_of_consent(facts)?].concat()),
+        None => Ok(Vec::new()),
+    }
+}
+
+/// Returns a trial that has already run and cleanly stopped these binaries.
+pub fn finished_trial<'a>(facts: &'a Facts, binaries: &[Digest]) -> Option<&'a TrialOutcome> {
+    facts.answers.trials.iter().find_map(|(trial, outcome)| {
+        let is_same = trial.files == facts.files() && trial.binaries.starts_with(binaries);
+        outcome
+            .as_ref()
+            .ok()
+            .filter(|it| is_same && it.stops.len() >= binaries.len())
+    })
+}
+
+/// Returns what an unverified binary has emptied. Clients may have written since, so even the restore
+/// of those files needs consent.
+fn still_missing(facts: &Facts, start: &mut Start) -> Result<Option<Loss>, Stop> {
+    let Situation::Exposed { missing } = &facts.situation else {
+        return Ok(None);
+    };
+    let known = missing.iter().find(|it| it.model == OTHER_FILES);
+    let goes_back = facts.task.is_rollback && facts.writer != facts.task.target;
+    let Some(copy) = facts
+        .targets_copy(CopyKind::BeforeUpdate)
+        .filter(|_| goes_back)
+    else {
+        return Ok(known.cloned());
+    };
+    let paths = match known.map(|it| &it.amount) {
+        Some(Amount::Files(paths)) => paths.clone(),
+        // The binary may have exited before it was verified.
+        _ => collapsed(
+            list(facts, Files::Copy(copy.clone()))?,
+            list(facts, Files::Live)?,
+        ),
+    };
+    restore(start, copy, paths.iter());
+    Ok((!paths.is_empty()).then(|| Loss::new(OTHER_FILES, Amount::ChangesSince(copy.clone()))))
+}
+
+/// Returns the changes to further models that the consent would discard. With `--restore-copy` or
+/// `--skip-rehearsal`, it also selects what is restored.
+fn cost_of_consent(facts: &Facts) -> Result<Vec<Loss>, Stop> {
+    let policy = &facts.task.policy;
+    let own = facts
+        .targets_copy(CopyKind::BeforeUpdate)
+        .filter(|_| facts.task.is_rollback && policy.skip_rehearsal);
+    let Some(copy) = policy.restore_copy.as_ref().or(own) else {
+        return Ok(Vec::new());
+    };
+    let changed = facts.changed_since(copy)?;
+    let models = facts.layout.in_other_files.iter().filter(|model| {
+        changed.contains(*model) || facts.counted().is_some_and(|it| it.has_records(model))
+    });
+    Ok(models
+        .map(|model| Loss::new(model, Amount::ChangesSince(copy.clone())))
+        .collect())
+}
+
+fn go_forward(facts: &Facts, start: &mut Start) -> Result<Option<Loss>, Stop> {
+    let binaries = [facts.writer, facts.task.target];
+    if facts.writer == facts.task.target
+        || facts.task.policy.skip_rehearsal
+        || finished_trial(facts, &binaries).is_none()
+            && filled_entries(list(facts, facts.files())?).is_empty()
+    {
+        return Ok(None);
+    }
+    // Without this trial, the files are still judged after the restart.
+    let Some([old, new, ..]) = trial(facts, &binaries)?.map(|it| &it.stops[..]) else {
+        return Ok(None);
+    };
+    start.cleared_entries = filled_entries(old);
+    let lost = collapsed(old, new);
+    Ok((!lost.is_empty()).then(|| Loss::new(OTHER_FILES, Amount::Files(lost))))
+}
+
+fn roll_back(facts: &Facts, start: &mut Start) -> Result<Option<Loss>, Stop> {
+    let (writer, target) = (facts.writer, facts.task.target);
+    let restored = start.restored_copy().cloned();
+    let is_running = facts.live != Live::Stopped;
+    if restored.is_none() && writer == target || is_running && facts.task.policy.skip_rehearsal {
+        return Ok(None);
+    }
+    let now = list(facts, facts.files())?;
+    if restored.is_none() && filled_entries(now).is_empty() {
+        return Ok(None);
+    }
+    let copy = restored
+        .as_ref()
+        .or(facts.targets_copy(CopyKind::BeforeUpdate));
+    let none = OtherFiles::new();
+    let mut rollback = Rollback {
+        now,
+        copy: copy.map_or(Ok(&none), |copy| list(facts, Files::Copy(copy.clone())))?,
+        baselines: facts.file_history.baselines_after(target),
+        after_writer: None,
+        after_target: None,
+        changes_binary: writer != target,
+        restores_models: restored.is_some(),
+        target_reads_less: false,
+    };
+    let is_cleared =
+        |path: &&String| start.cleared_entries.contains(entry_of(path)) && !has_log_name(path);
+    if rollback.suspects().iter().all(is_cleared) {
+        return Ok(None);
+    }
+    if is_running {
+        // A running database's files prove nothing. They are judged again after its stop.
+        let Some([stopped, later @ ..]) = trial(facts, &[writer, target])?.map(|it| &it.stops[..])
+        else {
+            return Ok(None);
+        };
+        (rollback.now, rollback.after_writer, rollback.after_target) =
+            (stopped, Some(stopped), later.first());
+    } else {
+        // Each runs alone, because the writer's start would apply a log that the target has to face.
+        let trials = [trial(facts, &[writer])?, trial(facts, &[target])?];
+        [rollback.after_writer, rollback.after_target] = trials.map(|it| it?.stops.first());
+        if let [Some(all), Some(read)] = trials.map(|it| it?.step(0).ok()) {
+            let is_comparable =
+                |model: &str| !all.is_approximate(model) && !facts.layout.in_memory.contains(model);
+            rollback.target_reads_less = !all.only(is_comparable).losses(read).is_empty();
+        }
+    }
+    let risks = rollback.risks();
+    if risks.is_empty() {
+        start.cleared_entries = rollback.safe_entries();
+        return Ok(None);
+    }
+    let except = |kind| {
+        risks
+            .iter()
+            .filter(move |(_, risk)| **risk != kind)
+            .map(|(path, _)| path)
+    };
+    if let Some(copy) = copy.filter(|_| !is_running) {
+        restore(start, copy, except(Risk::Hidden));
+    }
+    let unread: Vec<String> = except(Risk::Mismatched)
+        .filter(|it| rollback.now.contains_key(*it))
+        .cloned()
+        .collect();
+    let amount = match copy {
+        Some(copy) if unread.is_empty() => Amount::ChangesSince(copy.clone()),
+        _ => Amount::Changes {
+            now: None,
+            copy: None,
+            unread,
+        },
+    };
+    Ok(Some(Loss::new(OTHER_FILES, amount)))
+}
+
+/// Adds the restore of the entries that contain `paths`.
+fn restore<'a>(start: &mut Start, copy: &CopyId, paths: impl Iterator<Item = &'a String>) {
+    let mut entries: BTreeSet<String> = paths
+        .map(|path| format!("{PATH_PREFIX}{}", entry_of(path)))
+        .collect();
+    for planned in start.restores.iter().flat_map(|it| &it.models) {
+        entries.retain(|entry| !planned.contains(entry));
+    }
+    if !entries.is_empty() {
+        start.restores.push(Restore {
+            models: Some(entries),
+            ..Restore::everything(copy)
+        });
+    }
+}
+
+fn list(facts: &Facts, files: Files) -> Result<&OtherFiles, Stop> {
+    facts
+        .answers
+        .other_files
+        .get(&files)
+        .ok_or(Stop::Ask(Question::OtherFiles(files)))
+}
+
+/// Returns a trial that stops each binary cleanly, or `None` if this host cannot run it.
+fn trial<'a>(facts: &'a Facts, binaries: &[Digest]) -> Result<Option<&'a TrialOutcome>, Stop> {
+    if let Some(outcome) = finished_trial(facts, binaries) {
+        return Ok(Some(outcome));
+    }
+    let trial = Trial::with_stops(&facts.files(), binaries);
+    match facts.answers.trials.get(&trial) {
+        None => Err(Stop::Ask(Question::Trial(trial))),
+        // Consent is not requested for a loss that another attempt may rule out.
+        Some(Err(why @ Unknown::Failed { .. })) if !facts.task.policy.skip_rehearsal => {
+            Err(Hold::Failed(why.clone()).into())
+        }
+        Some(outcome) => Ok(outcome.as_ref().ok()),
+    }
+}

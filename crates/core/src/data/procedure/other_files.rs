@@ -1,0 +1,120 @@
+//! Judges the files that no model explains on the live node. A trial cannot see what the running
+//! database saves only at its stop.
+
+use super::prepare::observe;
+use super::questions::{answer, run_trial};
+use crate::base::digest::Digest;
+use crate::data::OTHER_FILES;
+use crate::data::copy::{CopyKind, newest};
+use crate::data::decision::{Start, decide_after_stop};
+use crate::data::facts::{Facts, Files, Storage, Trial};
+use crate::data::host::{DataHost, Process, Sampling};
+use crate::data::other_files::evidence::finished_trial;
+use crate::data::other_files::rule::{collapsed, filled_entries};
+use crate::data::reading::{Amount, Loss};
+use crate::data::reasons::{Finding, Hold};
+use crate::data::records::{Records, Restart, is_unbroken};
+use crate::data::task::DataTask;
+use crate::data::unknown::Unknown;
+use crate::data::verification::Verdict;
+
+/// Records what the trials of a decision have shown. The caller stores the records.
+pub(super) fn remember(records: &mut Records, facts: &Facts, start: &Start) {
+    let (history, binaries) = (&mut records.file_history, [facts.writer, facts.task.target]);
+    history.cleared = Some((binaries, start.cleared_entries.clone())).filter(|it| !it.1.is_empty());
+    if !facts.task.is_rollback
+        && facts.writer != facts.task.target
+        && let Some(files) = finished_trial(facts, &binaries).and_then(|it| it.stops.get(1))
+    {
+        history.add_baseline(binaries, true, files.clone());
+    }
+}
+
+/// Whether a rollback must be decided again, because the process could not be counted and its stop may
+/// have saved records of a model that the target lacks.
+pub(super) async fn has_saved_unseen_models(
+    host: &mut impl DataHost,
+    restart: &Restart,
+) -> Result<bool, Unknown> {
+    let (task, models) = (&restart.task, host.layout().in_other_files);
+    let is_unseen = restart.started.is_none() && restart.origin.reading.is_none();
+    if !task.is_rollback || !is_unseen || models.is_empty() {
+        return Ok(false);
+    }
+    match newest(&host.copies().await?, CopyKind::BeforeUpdate, task.target) {
+        Some(copy) => Ok(!host.changed_models(copy).await?.is_disjoint(&models)),
+        None => Ok(false),
+    }
+}
+
+/// Checks a rollback or a restore against the files that the stopped database has left.
+pub(super) async fn check_after_stop(
+    host: &mut impl DataHost,
+    records: &mut Records,
+    (task, process): (&DataTask, Process),
+    start: Start,
+) -> Result<Start, Hold> {
+    let goes_back = task.is_rollback || task.policy.restore_copy.is_some();
+    if !goes_back
+        || !records.is_checked()
+        || start.restores_whole_directory
+        || host.layout().storage != Storage::Directory
+    {
+        return Ok(start);
+    }
+    let mut facts = observe(host, records, task, process, Sampling::Once).await?;
+    answer(host, &mut facts, |facts| {
+        decide_after_stop(facts, start.clone())
+    })
+    .await
+}
+
+/// Adds to the verdict the files that an update has emptied, and records the baseline. The
+/// caller stores the records.
+pub(super) async fn check_after_start(
+    host: &mut impl DataHost,
+    records: &mut Records,
+    (restart, binary): (&Restart, Digest),
+    verdict: &mut Verdict,
+) -> Result<(), Unknown> {
+    let (task, binaries) = (&restart.task, [restart.origin.binary, binary]);
+    let is_update = !task.is_rollback && !restart.is_unchecked && binary != restart.origin.binary;
+    let Some((copy, fence)) = restart.origin.copy.as_ref().filter(|_| is_update) else {
+        return Ok(());
+    };
+    let copy = Files::Copy(copy.clone());
+    let before = host.other_files(&copy).await?;
+    let mut now = host.other_files(&Files::Live).await?;
+    let is_rehearsed = filled_entries(&before).is_subset(&records.file_history.cleared(binaries));
+    let mut lost = collapsed(&before, &now);
+    if !lost.is_empty() || !is_rehearsed && !task.policy.skip_rehearsal {
+        let stops = match run_trial(host, task, &Trial::with_stops(&copy, &binaries)).await {
+            Err(why @ Unknown::Failed { .. }) => return Err(why),
+            outcome => outcome.unwrap_or_default().stops,
+        };
+        // The first listing may have met a file that was being rewritten.
+        now = host.other_files(&Files::Live).await?;
+        let control = stops.first().unwrap_or(&before);
+        let confirmed = collapsed(control, &now);
+        lost.retain(|path| confirmed.contains(path));
+        lost.extend(
+            stops
+                .get(1)
+                .into_iter()
+                .flat_map(|new| collapsed(control, new)),
+        );
+        lost.sort();
+        lost.dedup();
+    }
+    if is_unbroken(fence.as_ref(), host.fence().as_ref()) {
+        records.file_history.add_baseline(binaries, false, now);
+    }
+    if !lost.is_empty() {
+        let loss = Loss::new(OTHER_FILES, Amount::Files(lost));
+        match task.policy.accepts(OTHER_FILES) {
+            true => verdict.findings.push(Finding::Accepted(loss)),
+            false => verdict.missing.push(loss),
+        }
+    }
+    Ok(())
+}
