@@ -482,10 +482,15 @@ fn uncounted_changes(models: &BTreeSet<String>) -> Vec<Loss> {
     models.iter().map(loss).collect()
 }
 
-/// Returns the models in memory of which a new process found every kind of record.
+/// Returns the models in memory of which a new process found every kind of record. If the current
+/// process has never unsealed a model, it is enough that the new one finds it sealed too.
 fn survivors(facts: &Facts, reading: &Reading) -> BTreeSet<String> {
     let models = facts.layout.in_memory.iter();
     let survivors = models.filter(|model| {
+        let is_sealed = |it: &Reading| it.sealed.contains(*model) && !it.has_records(model);
+        if is_sealed(reading) && facts.counted().is_some_and(is_sealed) {
+            return true;
+        }
         let is_found = |item| reading.items(model).and_then(|it| it.get(item)) > Some(&0);
         let live = facts.counted().and_then(|live| live.items(model));
         let mut live = live.into_iter().flatten();

@@ -38,10 +38,11 @@ pub struct StandIn {
 
 fn build(release: &str, directory: &TempDir) -> Release {
     let real = prebuilt_server(NEW);
-    if release == NEW {
-        return real;
-    }
     let path = directory.path().join("stand-in");
+    if release == NEW {
+        std::fs::copy(&real.path, &path).unwrap();
+        return Release::from_file(NEW, &path).unwrap();
+    }
     let [output, backend] = [&path, &real.path].map(|it| it.to_str().unwrap());
     let words = Vec::from_iter(release.split(' '));
     run_tool(

@@ -87,29 +87,52 @@ async fn refused_password_is_retried_only_on_request() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root and aegis-server for the stand-in: cargo xtask test --real"]
 async fn vault_that_starts_sealed_can_be_unsealed_after_a_plan() {
-    let aegis = StandIn::start("0.3.1", &[OPEN]).await;
-    let unseal = async || {
-        wait_until(WAIT_TIMEOUT, "the vault is unsealed", async || {
-            let body = json!({ "passphrase": PASSPHRASE });
-            aegis.node.client.post("vault/unseal", body).await.is_ok()
-        })
-        .await;
-    };
-    fs::create_dir(aegis.node.path("data/vault")).unwrap();
-    fs::write(aegis.node.path("data/vault/vault.key"), PASSPHRASE).unwrap();
-    assert!(processes::signal(aegis.pid(), Signal::TERM));
-    unseal().await;
-    aegis.write(Model::Vault, 0..3).await;
-
+    let aegis = start_with_stored_key().await;
     assert_output(&aegis.node.restart("").await, 0, &["sealed"]);
-    unseal().await;
+    unseal(&aegis).await;
     aegis.roll("0.4.0").await;
-    unseal().await;
+    unseal(&aegis).await;
     wait_until(WAIT_TIMEOUT, "status reports no problem", async || {
         aegis.node.run("status --check").await.status.success()
     })
     .await;
     aegis.assert_holds(Model::Vault, 0..3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and aegis-server for the stand-in: cargo xtask test --real"]
+async fn sealed_vault_needs_consent_only_if_the_target_ignores_its_key() {
+    let aegis = start_with_stored_key().await;
+    assert!(processes::signal(aegis.pid(), Signal::TERM));
+    wait_until(WAIT_TIMEOUT, "the vault is sealed", async || {
+        let status = aegis.node.client.get("vault/status").await;
+        status.is_ok_and(|it| it["sealed"] == true)
+    })
+    .await;
+    let downgrade = aegis.try_roll("0.3.0", "--allow-downgrade").await;
+    assert_output(&downgrade, FAILED, &["--accept-loss vault"]);
+    aegis.roll("0.4.0").await;
+    unseal(&aegis).await;
+    aegis.assert_holds(Model::Vault, 0..3).await;
+}
+
+/// Starts a server whose vault has three secrets, and is sealed after each start.
+async fn start_with_stored_key() -> StandIn {
+    let aegis = StandIn::start("0.3.1", &[OPEN]).await;
+    fs::create_dir(aegis.node.path("data/vault")).unwrap();
+    fs::write(aegis.node.path("data/vault/vault.key"), PASSPHRASE).unwrap();
+    assert!(processes::signal(aegis.pid(), Signal::TERM));
+    unseal(&aegis).await;
+    aegis.write(Model::Vault, 0..3).await;
+    aegis
+}
+
+async fn unseal(aegis: &StandIn) {
+    wait_until(WAIT_TIMEOUT, "the vault is unsealed", async || {
+        let body = json!({ "passphrase": PASSPHRASE });
+        aegis.node.client.post("vault/unseal", body).await.is_ok()
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,6 +8,7 @@ use crate::data::host::{DataHost, Process};
 use crate::data::reading::{Amount, Loss};
 use crate::data::reasons::Finding;
 use crate::data::records::{Records, Restart};
+use crate::data::situation::Situation;
 use crate::data::status::{LossCause, LostData};
 use crate::data::unknown::Unknown;
 use crate::data::verification::Verdict;
@@ -93,13 +94,14 @@ pub(super) async fn export(
     }
 }
 
-/// Returns the stored secrets that an operator's rollback puts at risk (R13). A vault that has
+/// Returns the stored secrets that another binary puts at risk (R13). A vault that has
 /// started sealed counts as empty, and an older binary may replace it with an empty one.
 fn hidden_by_seal(facts: &Facts) -> Option<Loss> {
     let (task, live) = (&facts.task, facts.counted()?);
     let model = live.sealed.iter().find(|model| !live.has_records(model))?;
     let files = vec!["the sealed vault, unless it is unsealed first".to_owned()];
-    (task.is_rollback && !task.policy.recovery && task.target != facts.writer)
+    let has_served = facts.situation == Situation::Verified;
+    (task.target != facts.writer && (has_served || !task.policy.recovery))
         .then(|| Loss::new(model, Amount::Files(files)))
 }
 
