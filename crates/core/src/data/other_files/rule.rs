@@ -94,8 +94,9 @@ impl Rollback<'_> {
             // An operator's file is no release's data.
             let is_of_release =
                 introduced.contains(entry) || writer_uses.unwrap_or(!old_entries.contains(entry));
-            let is_log =
-                has_log_name(path) || consumed.as_ref().is_some_and(|it| it.contains(path));
+            let is_unused = [writer_uses, target_uses] == [Some(false); 2];
+            let is_log = has_log_name(path) && (is_of_release || !is_unused)
+                || consumed.as_ref().is_some_and(|it| it.contains(path));
             let is_ignored = self.changes_binary
                 && !target_uses.unwrap_or(old_entries.contains(entry))
                 && (is_of_release || is_log && writer_uses.is_none());
@@ -294,6 +295,11 @@ mod tests {
             ("| | notes=x | notes=x | notes=x |", None),
             (
                 "db.log=x | db.log=x | db.log=xx | ? | db.log=xx | restores",
+                None,
+            ),
+            ("| | journal/a=x | journal/a=x | journal/a=x | less", None),
+            (
+                "| | journal/a=x | journal/a=x | journal/a=x | restores",
                 None,
             ),
             ("| | settings=[1] | ? | ? |", None),
