@@ -22,6 +22,7 @@ use aegis_updates_core::decision::wait::Wait;
 use aegis_updates_core::decision::wait_reasons::{
     DATA_LOSS_PENDING, DATA_LOST, OUT_OF_ROTATION, ROLLBACK_FAILED,
 };
+use aegis_updates_core::host_machine::FALLBACK_NOTE;
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::plans::spec::Kind;
@@ -49,6 +50,8 @@ const STREAM_TIMEOUT: Duration = Duration::from_secs(15);
 const QUIET_INTERVAL: Duration = Duration::from_secs(30);
 /// How long to wait, and how often to ask, for the health samples after a plan ends.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same if a host is starting its previous binary again, after a failed rollback.
+const FALLBACK_TIMEOUT: Duration = Duration::from_secs(15);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(200);
 /// The command fails if no member responds for this long.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -350,7 +353,14 @@ fn concerns(wait: &Wait, plan: &Plan) -> bool {
 /// that shows its last node back in rotation, and before a host has reported a pending loss, so this
 /// waits briefly for both.
 async fn settled_summary(session: &Session, plan: &Plan) -> Option<Summary> {
-    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    let mut details = plan.nodes.iter().flat_map(|node| &node.detail);
+    let falls_back = details.any(|detail| detail.contains(FALLBACK_NOTE));
+    let deadline = Instant::now()
+        + if falls_back {
+            FALLBACK_TIMEOUT
+        } else {
+            SETTLE_TIMEOUT
+        };
     let is_done = matches!(plan.status, PlanStatus::Completed | PlanStatus::RolledBack);
     let mut warned = BTreeSet::new();
     loop {
@@ -365,7 +375,7 @@ async fn settled_summary(session: &Session, plan: &Plan) -> Option<Summary> {
                 && match wait.code.as_str() {
                     DATA_LOSS_PENDING => true,
                     OUT_OF_ROTATION => plan.ended_at.is_some(),
-                    "database_down" => is_done,
+                    "database_down" => is_done || falls_back,
                     _ => false,
                 }
         });

@@ -102,6 +102,9 @@ pub use ledger::Ledger;
 pub use ledger::{Phase, Work};
 pub use memory::Host;
 
+/// Part of a failed rollback's detail if the host will start the current binary again.
+pub const FALLBACK_NOTE: &str = "the host will try to reinstall the binary that worked";
+
 /// Processes one input and returns the actions to perform, in order.
 ///
 /// The caller must follow these rules:

@@ -282,8 +282,7 @@ fn add_log_hint(context: &StepContext, class: Class, detail: String) -> String {
     let has_fallback = context
         .work()
         .is_some_and(|it| it.past_commit_point && it.working_binary.is_some());
-    let fallback = (is_down && has_fallback)
-        .then(|| "the host will try to reinstall the binary that worked".to_owned());
+    let fallback = (is_down && has_fallback).then(|| super::FALLBACK_NOTE.to_owned());
     let parts: Vec<String> = [Some(detail), fallback, cause, hint]
         .into_iter()
         .flatten()

@@ -285,7 +285,7 @@ fn last_update_lines(update: &NewestUpdate, waits: &[Wait], is_idle: bool) -> Ve
             format!("{to} was rolled back by {plan}, {ago}")
         }
         (_, Some(plan)) => format!(
-            "{to} is still on {} after the rollback {plan}, {ago}; see `aegis-updates plan show {plan}`",
+            "the rollback {plan} of {to} did not finish on {}, {ago}; see `aegis-updates plan show {plan}`",
             format_names(&update.back.iter().map(|it| it.as_str()).collect::<Vec<_>>())
         ),
         (PlanStatus::Cancelled, _) if update.back.is_empty() => {
