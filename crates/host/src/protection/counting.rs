@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::session::Session;
 use crate::adapter::aegis::count::models::GRAPH;
-use crate::adapter::aegis::count::{Context, KnownItems, Server};
+use crate::adapter::aegis::count::{Context, KnownItems, OLD_SECRETS, Server};
 use crate::adapter::aegis::survey::Survey;
 use crate::helper::file_jobs::FileJob;
 use crate::process::{ProcessIdentity, proc};
@@ -204,10 +204,13 @@ impl Session<'_> {
         let Ok(aegis) = self.protector.adapter.as_aegis() else {
             return Vec::new();
         };
-        let (forgotten, survey) = tokio::join!(
+        let (mut forgotten, survey) = tokio::join!(
             aegis.forgotten(self.protector.carries_secrets),
             self.survey()
         );
+        if matches!(&survey, Ok(Some(it)) if it.has_vault_key) {
+            forgotten.retain(|kind| kind != OLD_SECRETS);
+        }
         let forgotten = (!forgotten.is_empty()).then_some(Finding::Forgotten(forgotten));
         forgotten
             .into_iter()

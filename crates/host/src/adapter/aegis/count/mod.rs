@@ -30,6 +30,9 @@ use super::survey::Survey;
 use super::vault::VAULT_MODEL;
 use crate::adapter::inventory::{Counter, no_count};
 
+/// The versions of a secret that an export omits.
+pub(crate) const OLD_SECRETS: &str = "old versions of secrets";
+
 /// What a count needs to know in addition to the server's responses and files.
 pub struct Context {
     pub server: Server,
@@ -200,7 +203,7 @@ impl Aegis {
                 has("/api/v1/compliance/certificates", "/certificates/0").await,
             ),
             ("the vault's audit log", has_secrets),
-            ("old versions of secrets", has_secrets),
+            (OLD_SECRETS, has_secrets),
             (SETTINGS, loses_shield),
         ];
         let found = kinds.into_iter().filter(|(_, is_found)| *is_found);

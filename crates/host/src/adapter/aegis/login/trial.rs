@@ -22,6 +22,8 @@ impl Aegis {
         scratch: &DataDir,
         environment: &mut BTreeMap<String, String>,
     ) -> Result<(), Unknown> {
+        // A trial lists every table, and is its server's only client.
+        environment.insert("AEGIS_RATE_LIMIT_PER_MINUTE".to_owned(), "0".to_owned());
         // A server without users behaves differently, and the trial must show that.
         if !has_users(scratch).map_err(io_failure)?
             && !environment.contains_key("AEGIS_ADMIN_USERNAME")

@@ -54,6 +54,8 @@ pub struct Survey {
     read_only: BTreeSet<String>,
     /// When the vault's file was last written, if it holds any secret.
     pub vault_written_unix_ms: Option<u64>,
+    /// The vault's key is stored, so Aegis itself keeps the secrets across a restart.
+    pub has_vault_key: bool,
     /// The entries of the data directory that no model claims.
     pub unclaimed: Vec<String>,
     /// The first byte of each model's files and of recompressed blocks.
@@ -112,6 +114,7 @@ impl Survey {
         });
         let saved = collections.into_iter().chain(always_saved());
         survey.read_only = saved.filter(|name| !is_writable(data, name)).collect();
+        survey.has_vault_key = data.inspect(Path::new("vault/vault.key"))?.is_some();
         survey.vault_written_unix_ms = vault::written_unix_ms(|path| data.inspect(path))?;
         for (model, paths) in model_files {
             let files = ModelFiles::read(data, paths);
