@@ -85,3 +85,22 @@ async fn configuration_gets_it_counted() {
     assert_output(&aegis.try_roll(release, consent).await, 0, &[]);
     assert_messages(&aegis, 49).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and aegis-server for the stand-in: cargo xtask test --real"]
+async fn mistyped_route_does_not_let_a_rollback_hide_it() {
+    let mut aegis = StandIn::start("0.6.0", &[OPEN]).await;
+    let mistyped = INVENTORY.replace("/queue/", "/qeue/");
+    aegis.node.start_daemon(&mistyped).await;
+    aegis.roll("9.0.0").await;
+    aegis.fill(QUEUE, 50).await;
+    aegis.save().await;
+    let consent = "--accept-loss queues";
+    aegis
+        .roll_back("", NEEDS_OPERATOR, &[consent], "9.0.0")
+        .await;
+    assert_messages(&aegis, 50).await;
+    aegis
+        .roll_back(consent, 0, &["its route returns 404"], "0.6.0")
+        .await;
+}
