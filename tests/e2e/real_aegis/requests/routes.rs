@@ -34,7 +34,7 @@ fn routes_in(path: &Path) -> BTreeSet<String> {
             .collect();
     }
     let source = fs::read_to_string(path).unwrap();
-    let source = source.split("#[cfg(test)]").next().unwrap();
+    let source = source.split("mod tests {").next().unwrap();
     // Expands a format string that starts with a constant.
     let expand = |text: &str| {
         let (name, rest) = text.strip_prefix('{')?.split_once('}')?;

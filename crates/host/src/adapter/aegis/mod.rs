@@ -235,7 +235,7 @@ impl Aegis {
     /// Whether `peer` has accepted a login. An Aegis that has users rejects its peers' heartbeats,
     /// because they carry no token.
     pub(super) fn rejects_heartbeats(&self, peer: &Peer) -> bool {
-        self.login.has_session_at(&peer.address)
+        self.login.has_session_at(&self.endpoint(&peer.address))
     }
 
     /// Returns this node's entry in the member list of `peer`, or `None` if it is not listed.

@@ -79,9 +79,9 @@ impl Login {
         !lock(&self.0).candidates().is_empty()
     }
 
-    pub fn has_session_at(&self, peer: &str) -> bool {
-        let session = lock(&self.0).peers.get(peer).cloned();
-        session.is_some_and(|it| lock(&it.token).is_some())
+    pub fn has_session_at(&self, endpoint: &Endpoint) -> bool {
+        let session = lock(&self.0).session(endpoint);
+        lock(&session.token).is_some()
     }
 
     pub fn forget_session(&self) {
