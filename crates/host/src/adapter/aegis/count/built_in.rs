@@ -128,5 +128,6 @@ pub(super) static ADDED: LazyLock<BTreeMap<String, Counter>> = LazyLock::new(|| 
 });
 
 fn parse(table: Value) -> BTreeMap<String, Counter> {
+    // The tables are constants, and the unit tests parse both.
     serde_json::from_value(table).expect("the built-in models are well-formed")
 }

@@ -88,16 +88,17 @@ impl Refusals {
         let Some((file, port)) = &self.shared else {
             return change(unsaved.get_or_insert_default());
         };
-        let sockets = || proc::listening_inodes(*port).unwrap_or_default();
+        let sockets = || proc::listening_inodes(*port).ok();
         let stored = || json_file::read(file).ok().flatten();
-        let is_current = |record: &Record| record.sockets == sockets();
+        // A failure to list the sockets is no evidence of a restart (R2).
+        let is_current = |record: &Record| sockets().is_none_or(|now| record.sockets == now);
         *unsaved = unsaved.take().filter(is_current);
         let before = unsaved.clone().or_else(|| stored().filter(is_current));
         let before = before.unwrap_or_default();
         let mut record = before.clone();
         let result = change(&mut record);
         if record != before || unsaved.is_some() {
-            record.sockets = sockets();
+            record.sockets = sockets().unwrap_or(before.sockets);
             *unsaved = json_file::write(file, &record).is_err().then_some(record);
         }
         result
