@@ -103,12 +103,8 @@ async fn vault_that_starts_sealed_can_be_unsealed_after_a_plan() {
 #[ignore = "needs root and aegis-server for the stand-in: cargo xtask test --real"]
 async fn sealed_vault_needs_consent_only_if_the_target_ignores_its_key() {
     let aegis = start_with_stored_key().await;
-    assert!(processes::signal(aegis.pid(), Signal::TERM));
-    wait_until(WAIT_TIMEOUT, "the vault is sealed", async || {
-        let status = aegis.node.client.get("vault/status").await;
-        status.is_ok_and(|it| it["sealed"] == true)
-    })
-    .await;
+    // A second unplanned restart would also seal it, but would count as a crash loop.
+    aegis.post("vault/seal", json!({})).await;
     let downgrade = aegis.try_roll("0.3.0", "--allow-downgrade").await;
     assert_output(&downgrade, FAILED, &["--accept-loss vault"]);
     aegis.roll("0.4.0").await;
@@ -124,6 +120,7 @@ async fn start_with_stored_key() -> StandIn {
     assert!(processes::signal(aegis.pid(), Signal::TERM));
     unseal(&aegis).await;
     aegis.write(Model::Vault, 0..3).await;
+    aegis.assert_serves("0.3.1").await;
     aegis
 }
 

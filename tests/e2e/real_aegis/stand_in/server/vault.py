@@ -11,7 +11,7 @@ import release
 import storage
 from transport import NOT_FOUND
 
-ROUTES = ("vault/status", "vault/unseal", "vault/secrets")
+ROUTES = ("vault/status", "vault/seal", "vault/unseal", "vault/secrets")
 
 
 class Vault:
@@ -41,6 +41,9 @@ class Vault:
         match request.method, request.route.split("/", 2)[1:]:
             case "GET", ["status"]:
                 return 200, {"sealed": self.is_sealed, "secret_count": len(self.secrets), "transit_key_count": 0}
+            case "POST", ["seal"]:
+                self.is_sealed, self.secrets = True, {}
+                return 200, {"status": "sealed"}
             case "POST", ["unseal"]:
                 return self.unseal(request.parameters["passphrase"].encode())
             case "GET", ["secrets", name]:
