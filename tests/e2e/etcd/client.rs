@@ -20,6 +20,7 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(250);
 /// A write fails after this long, which is `etcdctl`'s default timeout.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+pub const ROOT_PASSWORD: &str = "secret";
 
 static CLIENT: LazyLock<reqwest::Client> = LazyLock::new(|| {
     builder(TlsTrust::NoCertificates)
@@ -29,21 +30,26 @@ static CLIENT: LazyLock<reqwest::Client> = LazyLock::new(|| {
 });
 
 /// Posts to a path below `/v3beta`, which both etcd 3.3 and 3.4 serve.
-/// Returns `None` unless the request succeeds in time.
+/// Logs in as `root` if etcd requires a user. Returns `None` unless the request succeeds in time.
 pub async fn call(address: &str, path: &str, body: Value, timeout: Duration) -> Option<Value> {
-    let request = CLIENT
-        .post(format!("http://{address}/v3beta/{path}"))
-        .json(&body)
-        .timeout(timeout);
-    request
-        .send()
-        .await
-        .ok()?
-        .error_for_status()
-        .ok()?
-        .json()
-        .await
-        .ok()
+    let post = |path: &str, body: &Value| {
+        CLIENT
+            .post(format!("http://{address}/v3beta/{path}"))
+            .json(body)
+            .timeout(timeout)
+    };
+    let mut response = post(path, &body).send().await.ok()?;
+    if !response.status().is_success() {
+        if !response.text().await.ok()?.contains("user name is empty") {
+            return None;
+        }
+        let login = json!({ "name": "root", "password": ROOT_PASSWORD });
+        let session = post("auth/authenticate", &login).send().await.ok()?;
+        let session: Value = session.json().await.ok()?;
+        let request = post(path, &body).header("authorization", session["token"].as_str()?);
+        response = request.send().await.ok()?;
+    }
+    response.error_for_status().ok()?.json().await.ok()
 }
 
 pub async fn put(address: &str, key: u64, timeout: Duration) -> bool {

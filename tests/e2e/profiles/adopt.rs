@@ -1,6 +1,7 @@
 //! Runs `adopt` and `doctor` on a database that was started without a daemon.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
 
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
@@ -17,15 +18,55 @@ async fn recognizes_etcd() {
     let Some(lab) = isolate("adopt::recognizes_etcd").await else {
         return;
     };
-    let url = etcd::url(0);
-    etcd::install(&lab, 0, etcd::NEW, PROFILE, &url, "");
-    let alone = format!("--initial-cluster n1={}", etcd::peer_url(0));
-    let database = start(&lab, "etcd", &etcd::arguments(&lab, 0, &url, &alone));
-    wait_for(WAIT_TIMEOUT, "etcd serves", async || {
-        etcd::ctl(&url, "put key value").await.ok()
-    })
+    let database = start_etcd(&lab, etcd::NEW, "").await;
+    assert_adopts(
+        &lab,
+        database,
+        &format!("{}/v3/maintenance/status", etcd::url(0)),
+    )
     .await;
-    assert_adopts(&lab, database, &format!("{url}/v3/maintenance/status")).await;
+}
+
+#[tokio::test]
+#[ignore = "needs real databases: `cargo xtask suites profiles`"]
+async fn recognizes_the_prefix_of_etcd_3_3() {
+    let Some(lab) = isolate("adopt::recognizes_the_prefix_of_etcd_3_3").await else {
+        return;
+    };
+    let database = start_etcd(&lab, etcd::OLD_MINOR, "").await;
+    assert_adopts(&lab, database, "/v3beta/maintenance/status").await;
+}
+
+#[tokio::test]
+#[ignore = "needs real databases: `cargo xtask suites profiles`"]
+async fn recognizes_etcd_without_json_api() {
+    let Some(lab) = isolate("adopt::recognizes_etcd_without_json_api").await else {
+        return;
+    };
+    let database = start_etcd(&lab, etcd::NEW, "--enable-grpc-gateway=false").await;
+    assert_adopts(&lab, database, "etcdctl").await;
+}
+
+#[tokio::test]
+#[ignore = "needs real databases: `cargo xtask suites profiles`"]
+async fn recognizes_etcd_with_authentication() {
+    let Some(lab) = isolate("adopt::recognizes_etcd_with_authentication").await else {
+        return;
+    };
+    let _database = start_etcd(&lab, etcd::NEW, "--bcrypt-cost 4").await;
+    etcd::enable_authentication().await;
+    let doctor = adopt(&lab, "etcdctl").await;
+    assert_ne!(lab.run(&doctor, "").await.exit_code, 0);
+
+    let environment = lab.path(0, "probes.env");
+    fs::write(
+        &environment,
+        format!("ETCDCTL_USER={}\n", etcd::root_login()),
+    )
+    .unwrap();
+    fs::set_permissions(&environment, fs::Permissions::from_mode(0o600)).unwrap();
+    lab.set(0, "database.http.environment_file", environment);
+    lab.assert_succeeds(&doctor).await;
 }
 
 #[tokio::test]
@@ -43,6 +84,18 @@ async fn recognizes_valkey() {
     assert_adopts(&lab, database, "FAILOVER").await;
 }
 
+async fn start_etcd(lab: &Lab, version: &str, flags: &str) -> Child {
+    let url = etcd::url(0);
+    etcd::install(lab, 0, version, PROFILE, &url, "");
+    let flags = format!("--initial-cluster n1={} {flags}", etcd::peer_url(0));
+    let database = start(lab, "etcd", &etcd::arguments(lab, 0, &url, &flags));
+    wait_for(WAIT_TIMEOUT, "etcd serves", async || {
+        etcd::ctl(&url, "put key value").await.ok()
+    })
+    .await;
+    database
+}
+
 fn start(lab: &Lab, binary: &str, arguments: &[String]) -> Child {
     let mut command = Command::new(lab.path(0, binary));
     command
@@ -56,6 +109,14 @@ fn start(lab: &Lab, binary: &str, arguments: &[String]) -> Child {
 
 /// Checks that `adopt` writes `probe`, and that `doctor` passes only while the database runs.
 async fn assert_adopts(lab: &Lab, mut database: Child, probe: &str) {
+    let doctor = adopt(lab, probe).await;
+    lab.assert_succeeds(&doctor).await;
+    database.kill().await.unwrap();
+    assert!(lab.run(&doctor, "").await.output.contains("FAIL database"));
+}
+
+/// Checks that `adopt` writes `probe`. Returns the `doctor` command for that configuration.
+async fn adopt(lab: &Lab, probe: &str) -> String {
     let path = lab.path(0, "config.toml");
     fs::remove_file(&path).unwrap();
     lab.assert_succeeds(&format!("adopt --name n1 --config {path}"))
@@ -66,8 +127,5 @@ async fn assert_adopts(lab: &Lab, mut database: Child, probe: &str) {
     lab.set(0, "node.data_dir", lab.path(0, "updater"));
     lab.set(0, "node.control_socket", lab.path(0, "control.sock"));
     lab.set(0, "database.log", lab.path(0, "database.log"));
-    let doctor = format!("doctor --config {path}");
-    lab.assert_succeeds(&doctor).await;
-    database.kill().await.unwrap();
-    assert!(lab.run(&doctor, "").await.output.contains("FAIL database"));
+    format!("doctor --config {path}")
 }

@@ -6,8 +6,10 @@ use tokio::process::Command;
 
 use super::installed;
 use super::lab::{Lab, NODES, ip};
+use crate::etcd::client::ROOT_PASSWORD;
 use crate::rounds::harness::hosts::name;
 
+pub const ETCDCTL_PROFILE: &str = include_str!("../../../deploy/etcd/etcdctl.toml");
 pub const OLD_MINOR: &str = "3.3.15";
 pub const OLD: &str = "3.4.15";
 pub const NEW: &str = "3.4.16";
@@ -54,6 +56,23 @@ pub fn install(lab: &Lab, node: usize, version: &str, profile: &str, url: &str, 
 /// Runs `etcdctl`. Returns its output, or its error message.
 pub async fn ctl(url: &str, line: &str) -> Result<String, String> {
     output(&mut command(url, line)).await
+}
+
+pub fn root_login() -> String {
+    format!("root:{ROOT_PASSWORD}")
+}
+
+pub async fn enable_authentication() {
+    let add_user = format!("user add {}", root_login());
+    for line in [
+        add_user.as_str(),
+        "role add root",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        ctl(&url(0), line).await.unwrap();
+    }
+    ctl(&url(0), "get key").await.unwrap_err();
 }
 
 /// Writes a value that exceeds [`SMALL_QUOTA`]. With that quota, etcd rejects it and raises `NOSPACE`.

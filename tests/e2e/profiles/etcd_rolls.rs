@@ -3,13 +3,12 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use super::etcd::{self, NEW, OLD, SMALL_QUOTA, ctl, url};
+use super::etcd::{
+    self, ETCDCTL_PROFILE, NEW, OLD, SMALL_QUOTA, ctl, enable_authentication, root_login, url,
+};
 use super::isolate;
 use super::lab::{Lab, NODES, ip};
 use crate::etcd::{PROFILE, tls};
-
-const ETCDCTL_PROFILE: &str = include_str!("../../../deploy/etcd/etcdctl.toml");
-const LOGIN: &str = "root:secret";
 
 #[tokio::test]
 #[ignore = "needs real databases: `cargo xtask suites profiles`"]
@@ -22,7 +21,7 @@ async fn roll_with_authentication() {
     }
     lab.start().await;
     enable_authentication().await;
-    assert_rolls(&lab, NODES.map(url), &format!("--user {LOGIN}")).await;
+    assert_rolls(&lab, NODES.map(url), &format!("--user {}", root_login())).await;
 }
 
 #[tokio::test]
@@ -40,7 +39,7 @@ async fn roll_with_authentication_and_config_file() {
             .chunks(2)
             .map(|pair| format!("{}: {}", &pair[0][2..], pair[1]));
         fs::write(&file, Vec::from_iter(lines).join("\n")).unwrap();
-        fs::write(&environment, format!("ETCDCTL_USER={LOGIN}\n")).unwrap();
+        fs::write(&environment, format!("ETCDCTL_USER={}\n", root_login())).unwrap();
         fs::set_permissions(&environment, fs::Permissions::from_mode(0o600)).unwrap();
         lab.set(
             node,
@@ -51,7 +50,7 @@ async fn roll_with_authentication_and_config_file() {
     }
     lab.start().await;
     enable_authentication().await;
-    assert_rolls(&lab, NODES.map(url), &format!("--user {LOGIN}")).await;
+    assert_rolls(&lab, NODES.map(url), &format!("--user {}", root_login())).await;
 }
 
 #[tokio::test]
@@ -110,19 +109,6 @@ async fn alarm_is_named_and_restart_raises_the_quota() {
         etcd::put_large_value(&lab, node).await.unwrap();
     }
     lab.wait_until_ok().await;
-}
-
-async fn enable_authentication() {
-    let add_user = format!("user add {LOGIN}");
-    for line in [
-        add_user.as_str(),
-        "role add root",
-        "user grant-role root root",
-        "auth enable",
-    ] {
-        ctl(&url(0), line).await.unwrap();
-    }
-    ctl(&url(0), "get key").await.unwrap_err();
 }
 
 /// `access` has the flags that `etcdctl` needs to connect.

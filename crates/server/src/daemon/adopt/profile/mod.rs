@@ -1,16 +1,19 @@
 //! Recognizes the databases that have a profile in `deploy/`, and reads where they listen. All
 //! functions block.
 
+mod etcd_api;
+
 use std::path::{Path, PathBuf};
 
 use aegis_updates_host::process::launch::{Launch, argument};
 use toml::{Table, Value};
 
+use self::etcd_api::JsonApi;
 use crate::config::check::host_is_local;
 
-const ETCD: &str = include_str!("../../../../../deploy/etcd/config.toml");
-const ETCDCTL: &str = include_str!("../../../../../deploy/etcd/etcdctl.toml");
-const VALKEY: &str = include_str!("../../../../../deploy/valkey/config.toml");
+const ETCD: &str = include_str!("../../../../../../deploy/etcd/config.toml");
+const ETCDCTL: &str = include_str!("../../../../../../deploy/etcd/etcdctl.toml");
+const VALKEY: &str = include_str!("../../../../../../deploy/valkey/config.toml");
 /// The database's address in the etcd profiles.
 const EXAMPLE_URL: &str = "http://192.0.2.1:2379";
 
@@ -40,9 +43,20 @@ impl Profile {
         }
     }
 
-    /// Returns the `[database.http]` table for the database at `url`.
-    pub fn probes(&self, url: &str) -> Result<Value, String> {
-        let text = self.template.replace(EXAMPLE_URL, url);
+    /// Returns the `[database.http]` table for the database at `url`, and adds the reason for that
+    /// choice to `summary`. Sends a request to etcd.
+    pub fn choose_probes(&self, url: &str, summary: &mut Vec<String>) -> Result<Value, String> {
+        if self.template != ETCD {
+            return self.probes(self.template, url);
+        }
+        let api = etcd_api::detect(url, self.ca_file.as_deref());
+        let (template, notes) = etcd_template(api, self.scheme == "https");
+        summary.extend(notes);
+        self.probes(&template, url)
+    }
+
+    fn probes(&self, template: &str, url: &str) -> Result<Value, String> {
+        let text = template.replace(EXAMPLE_URL, url);
         let text = text.replace(
             "http://{address}",
             &format!("{}://{{address}}", self.scheme),
@@ -66,33 +80,16 @@ impl Profile {
         let urls = setting("advertise-client-urls");
         let urls = urls.as_deref().unwrap_or("http://127.0.0.1:2379");
         let url = url::Url::parse(urls.split(',').next()?).ok()?;
-        let has_gateway = setting("enable-grpc-gateway").map_or(file.is_none(), |it| it != "false");
-        let (template, note) = if has_gateway {
-            (
-                ETCD,
-                "It is etcd. If it is older than 3.4, replace /v3/ with /v3beta/ in the configuration.",
-            )
-        } else {
-            (
-                ETCDCTL,
-                "It is etcd without its JSON API, so the probes run etcdctl. If that needs a login or \
-                       certificates, put its ETCDCTL_ variables in database.http.environment_file.",
-            )
-        };
         let uses_tls = url.scheme() == "https";
-        let tls_note = "If it requires a client certificate, set database.http.client_certificate.";
         let ca_file = setting("trusted-ca-file").filter(|_| uses_tls);
         Some(Self {
-            template,
+            template: ETCD,
             scheme: url.scheme().to_owned(),
             host: url.host_str()?.to_owned(),
             port: url.port_or_known_default()?,
             ca_file: ca_file.map(|path| launch.working_dir.join(path)),
             hides_launch: false,
-            notes: [note]
-                .into_iter()
-                .chain(uses_tls.then_some(tls_note))
-                .collect(),
+            notes: vec!["It is etcd."],
         })
     }
 
@@ -140,6 +137,32 @@ impl Profile {
     }
 }
 
+/// Returns the profile that suits etcd's JSON API, and lines to show the user.
+///
+/// Older versions serve the JSON probes without a login even with user authentication. That profile
+/// would fail the first update to a version that does not, so it needs proof that the API is open.
+fn etcd_template(api: Result<JsonApi, String>, uses_tls: bool) -> (String, Vec<String>) {
+    let reason = match api {
+        Ok(JsonApi::Open { prefix }) => return (ETCD.replace("/v3/", prefix), Vec::new()),
+        Ok(JsonApi::NeedsLogin) => "User authentication is enabled".to_owned(),
+        Ok(JsonApi::Disabled) => "Its JSON API is disabled".to_owned(),
+        Err(why) => format!("Its JSON API could not be tested ({why})"),
+    };
+    let mut notes = vec![format!(
+        "{reason}, so the probes run etcdctl. To give it a login, write ETCDCTL_USER=NAME:PASSWORD to a file with \
+         mode 600, and set database.http.environment_file to its path. The etcd user needs the `root` role. \
+         etcdctl 3.3 also needs ETCDCTL_API=3."
+    )];
+    if uses_tls {
+        notes.push(
+            "For TLS, add ETCDCTL_CACERT to that file. If etcd requires a client certificate, also add \
+             ETCDCTL_CERT and ETCDCTL_KEY, and set database.http.client_certificate."
+                .to_owned(),
+        );
+    }
+    (ETCDCTL.to_owned(), notes)
+}
+
 /// Whether only this machine can reach a server that listens on `host`.
 pub fn is_loopback(host: &str) -> bool {
     host != "0.0.0.0" && host_is_local(&format!("{host}:0"))
@@ -181,6 +204,22 @@ mod tests {
     }
 
     #[test]
+    fn etcd_gets_the_json_probes_only_if_they_need_no_login() {
+        let profile = detect("etcd", "", "").unwrap();
+        for (api, expected) in [
+            (Ok(JsonApi::Open { prefix: "/v3/" }), ETCD),
+            (Ok(JsonApi::NeedsLogin), ETCDCTL),
+            (Ok(JsonApi::Disabled), ETCDCTL),
+            (Err("timed out".to_owned()), ETCDCTL),
+        ] {
+            let (template, _) = etcd_template(api, false);
+            assert_eq!(template, expected);
+            let settings = profile.probes(&template, "http://a:1").unwrap();
+            Http::new(settings.try_into().unwrap(), Connection::default()).unwrap();
+        }
+    }
+
+    #[test]
     fn detects_the_address_and_a_valid_profile() {
         for (title, arguments, file, template, expected) in [
             (
@@ -194,7 +233,7 @@ mod tests {
                 "etcd",
                 "--config-file file",
                 "advertise-client-urls: 'http://a:1'",
-                ETCDCTL,
+                ETCD,
                 "http://a:1",
             ),
             ("valkey-server *:7", "", "", VALKEY, "tcp://0.0.0.0:7"),
@@ -209,7 +248,7 @@ mod tests {
             let profile = detect(title, arguments, file).unwrap();
             let url = format!("{}://{}:{}", profile.scheme, profile.host, profile.port);
             assert_eq!((profile.template, url.as_str()), (template, expected));
-            let settings = profile.probes(&url).unwrap().try_into().unwrap();
+            let settings = profile.probes(template, &url).unwrap().try_into().unwrap();
             Http::new(settings, Connection::default()).unwrap();
         }
         assert!(detect("etcdctl", "", "").is_none());
