@@ -228,7 +228,8 @@ async fn supervisor_body() {
     if let Ok(path) = std::env::var(SUPERVISOR_ENV) {
         let settings = read_settings(&path);
         let reload_settings = move || Ok(read_settings(&path));
-        supervisor::run(settings, Arc::new(reload_settings))
+        let load_adapter = || Err("this host has no configuration file".to_owned());
+        supervisor::run(settings, Arc::new(reload_settings), Arc::new(load_adapter))
             .await
             .unwrap();
     }

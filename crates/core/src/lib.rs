@@ -27,6 +27,7 @@ pub mod journal;
 pub mod plans;
 pub mod policy;
 pub mod releases;
+pub mod restart_guard;
 pub mod scopes;
 pub mod snapshots;
 pub mod state_machine;

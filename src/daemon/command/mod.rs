@@ -206,13 +206,18 @@ async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
         };
     }
     let config_path = path.to_owned();
-    let load_settings: supervisor::SettingsLoader = Arc::new(move || {
+    let load_config = move || {
         // Report only the first line of an error. The others quote the file, which can contain
         // secrets.
         let first_line = |error: String| error.lines().next().unwrap_or_default().to_owned();
-        let config =
-            load(&config_path, std::env::vars()).map_err(|error| first_line(error.to_string()))?;
-        let settings = host::supervisor_settings(&config);
+        load(&config_path, std::env::vars()).map_err(|error| first_line(error.to_string()))
+    };
+    let load_adapter: supervisor::AdapterLoader = {
+        let load_config = load_config.clone();
+        Arc::new(move || host::adapter(&load_config()?).map_err(|error| error.to_string()))
+    };
+    let load_settings: supervisor::SettingsLoader = Arc::new(move || {
+        let settings = host::supervisor_settings(&load_config()?);
         let settings = settings.map_err(|error| error.to_string())?;
         Ok(supervisor::Settings {
             foreground,
@@ -223,7 +228,7 @@ async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
         Ok(settings) => settings,
         Err(error) => return fail(Exit::Configuration, error),
     };
-    match supervisor::run(settings, load_settings).await {
+    match supervisor::run(settings, load_settings, load_adapter).await {
         Ok(()) => Exit::Reached,
         Err(error) => fail(Exit::Internal, error),
     }

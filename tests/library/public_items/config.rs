@@ -54,6 +54,8 @@ fields! {
         save_role: Option<Endpoint>, cluster_id_pointer: Option<String>, learner_pointer: Option<String>,
         members: Option<Endpoint>, member_pointers: Option<MemberPointers>, min_version: Option<Endpoint>,
         min_version_pointer: String, alarm: Option<Endpoint>, alarm_pointer: String, environment_file: Option<PathBuf>,
+        abort_transfer: Option<Endpoint>, promotable: Option<Endpoint>, hand_back: bool, restart_guard: Option<_>,
+        min_followers: Option<_>, unsupported: BTreeMap<String, Endpoint>,
     }
     MemberPointers { list: String, id: String, address: String, name: Option<String>, learner: Option<String> }
     Endpoint {

@@ -47,6 +47,10 @@ impl LedgerFile {
         }
     }
 
+    pub(crate) fn supervisor_dir(&self) -> &Path {
+        &self.supervisor_dir
+    }
+
     /// Loads the ledger, or returns a new one if there is no file.
     ///
     /// It is an error if both copies are damaged. Starting over would forget the newest generation,

@@ -51,6 +51,7 @@ use crate::process::lock::ExecutorLock;
 use crate::process::{self as manager, ProcessManager};
 use crate::protection::Protector;
 use crate::storage::files::{self, run_blocking};
+use crate::supervisor::RoleRecorder;
 use crate::system::background;
 use crate::trust::Keyring;
 
@@ -70,6 +71,7 @@ pub struct Executor {
     lock: ExecutorLock,
     digests: Arc<DigestCache>,
     crashes: crashes::CrashTracker,
+    role_recorder: RoleRecorder,
     /// The copy of the new binary that waits next to the install path, if this daemon has verified
     /// it. The mutex also serializes all work on those files.
     prepared_binary: Arc<Mutex<Option<Prepared>>>,
@@ -109,6 +111,7 @@ impl Executor {
         lock: ExecutorLock,
     ) -> Self {
         Self {
+            role_recorder: RoleRecorder::new(ledger.supervisor_dir()),
             ledger,
             adapter,
             process,
@@ -263,7 +266,13 @@ impl HostEffects for Executor {
     }
 
     fn probe(&self, drained: bool, timeout: Millis) -> BoxFuture<'_, HealthProbe> {
-        Box::pin(self.probe_database(drained, timeout))
+        Box::pin(async move {
+            let probe = self.probe_database(drained, timeout).await;
+            if matches!(&*self.adapter, Adapter::Http(http) if http.has_restart_guard()) {
+                self.role_recorder.record(&probe, self.link.peers()).await;
+            }
+            probe
+        })
     }
 
     fn sample<'a>(

@@ -49,6 +49,9 @@ impl DataPreview {
                 "the plan cannot check that a restarted database has rejoined its cluster: {why}"
             )
         }));
+        if let Adapter::Http(http) = &*self.adapter {
+            warnings.extend(Box::pin(http.setup_warnings()).await);
+        }
         *cache = Some((Instant::now(), warnings.clone()));
         warnings
     }

@@ -16,6 +16,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::backoff::Backoff;
 use super::child::DatabaseProcess;
+use super::leader_guard::{AdapterLoader, LeaderGuard};
 use super::protocol::{
     ConfigComparison, DesiredState, Outcome, ProcessExit, Reply, Request, Status,
 };
@@ -36,6 +37,9 @@ const LOG_ROTATION_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to cache the comparison with the configuration. The daemon requests the status several
 /// times a second.
 const COMPARISON_CACHE_TTL: Duration = Duration::from_secs(1);
+
+/// How often a start that `LeaderGuard` holds is tried again.
+const HOLD_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Reloads the supervisor's settings from the host's configuration file. Blocking.
 pub type SettingsLoader = Arc<dyn Fn() -> Result<Settings, String> + Send + Sync>;
@@ -62,6 +66,7 @@ pub(crate) struct SupervisorLoop {
     /// include it.
     expected_digest: Option<Digest>,
     backoff: Backoff,
+    leader_guard: LeaderGuard,
     /// When the database is next started automatically.
     start_at: Option<Instant>,
     restarts: u64,
@@ -84,6 +89,7 @@ impl SupervisorLoop {
     pub(crate) async fn resume(
         settings: Settings,
         load_settings: SettingsLoader,
+        load_adapter: AdapterLoader,
     ) -> Result<Self, Error> {
         let settings_copy = settings.clone();
         let mut state = files::run_blocking(move || SupervisorState::load(&settings_copy)).await?;
@@ -110,6 +116,7 @@ impl SupervisorLoop {
         };
         let start_at = database.is_none().then(|| Instant::now() + start_delay);
         Ok(Self {
+            leader_guard: LeaderGuard::new(&settings.data_dir, load_adapter),
             state_file: StateFile::open(&settings.data_dir, state.clone()),
             settings,
             load_settings,
@@ -292,6 +299,9 @@ impl SupervisorLoop {
         self.set_database(None).await;
         let uptime = Duration::from_millis(exit.uptime_ms);
         let requested = exit.stop_requested;
+        if requested && exit.signal.is_none() {
+            self.leader_guard.release().await;
+        }
         self.last_exit = Some(exit);
         for (_, reply) in std::mem::take(&mut self.pending_stops) {
             self.send_reply(reply, Outcome::Done);
@@ -324,7 +334,7 @@ impl SupervisorLoop {
             self.send_reply(reply, Outcome::StillStopping);
         }
         if self.start_at.is_some_and(|start| start <= now) && self.database.is_none() {
-            self.restarts += u64::from(self.last_exit.is_some());
+            self.restarts += u64::from(self.last_exit.is_some() && !self.leader_guard.is_held());
             if self.state.desired == DesiredState::Down {
                 tracing::warn!(
                     "no start request arrived after the database was stopped; starting it automatically"
@@ -339,6 +349,13 @@ impl SupervisorLoop {
     /// daemon requested the start, and `None` for an automatic one.
     async fn start(&mut self, launch_config: Option<LaunchConfig>) -> Outcome {
         self.start_at = None;
+        if let Some(why) = self.leader_guard.check().await {
+            if self.problem.replace(why.clone()).as_ref() != Some(&why) {
+                tracing::error!("{why}");
+            }
+            self.start_at = Some(Instant::now() + HOLD_CHECK_INTERVAL);
+            return Outcome::NotAllowed { why };
+        }
         self.rotate_log().await;
         let outcome = match self.select_binary(launch_config.is_some()).await {
             Err(why) => Outcome::NotAllowed { why },

@@ -2,8 +2,8 @@
 //! manager.
 //!
 //! The supervisor is a separate process that outlives the daemon. It starts the database, records
-//! how it exits, restarts it with a backoff and rotates its log. It knows nothing about the
-//! cluster, and it only checks that the process is alive, not that it is healthy.
+//! how it exits, restarts it with a backoff and rotates its log. It only checks that the process
+//! is alive, not that it is healthy. `data_guard` and `leader_guard` hold a start that would lose data.
 //!
 //! The daemon (`BuiltinManager`) sends the requests in `protocol` over a Unix socket (`socket`),
 //! and `event_loop` handles them. `state` is persisted so that a new supervisor can adopt a
@@ -13,6 +13,7 @@ mod backoff;
 mod child;
 mod data_guard;
 mod event_loop;
+mod leader_guard;
 pub mod log;
 mod manager;
 mod protocol;
@@ -33,6 +34,8 @@ pub use socket::path as socket_path;
 use tokio::signal::unix::{SignalKind, signal};
 
 pub use self::event_loop::SettingsLoader;
+pub use self::leader_guard::AdapterLoader;
+pub(crate) use self::leader_guard::RoleRecorder;
 pub use self::manager::BuiltinManager;
 #[cfg(feature = "testing")]
 pub use self::protocol::DesiredState;
@@ -56,7 +59,11 @@ pub enum Error {
 /// supervisor adopts it. The exception is `settings.foreground`, in which a signal stops both.
 ///
 /// `load_settings` reloads the configuration for each planned start.
-pub async fn run(settings: Settings, load_settings: SettingsLoader) -> Result<(), Error> {
+pub async fn run(
+    settings: Settings,
+    load_settings: SettingsLoader,
+    load_adapter: AdapterLoader,
+) -> Result<(), Error> {
     // This fails if a service manager or shell already made this process a group leader, which is
     // good enough.
     let _ = rustix::process::setsid();
@@ -81,7 +88,7 @@ pub async fn run(settings: Settings, load_settings: SettingsLoader) -> Result<()
     let lock = lock(&directory)?;
     let (commands, inbox) = tokio::sync::mpsc::channel(16);
     let server = tokio::spawn(socket::serve(settings.data_dir.clone(), commands));
-    let event_loop = event_loop::SupervisorLoop::resume(settings, load_settings)
+    let event_loop = event_loop::SupervisorLoop::resume(settings, load_settings, load_adapter)
         .await
         .map_err(Error::Io)?;
     let supervise = async {

@@ -93,6 +93,9 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
     let can_test_login = match host::adapter(config).as_deref() {
         Ok(adapter::Adapter::Http(http)) => {
             report("database", check_probes(http, None).await);
+            if let Err(problem) = http.check_supported().await {
+                report("database set-up", Some(problem));
+            }
             if http.probes_peers() {
                 for peer in other_nodes(config).await.unwrap_or_default() {
                     let problem = check_probes(http, Some(host_and_port(&peer.address))).await;
@@ -284,6 +287,7 @@ pub async fn warnings(config: &Config) -> Vec<(&'static str, String)> {
         releases.url.is_none().then_some(warning)
     };
     let expiring = super::certificates::describe(config, WaitKind::Offer);
+    let setup = super::database_setup::warnings(config, pid).await;
     let warnings = [
         ("certificate renewal", expiring.as_deref()),
         ("database user", same_user),
@@ -292,6 +296,11 @@ pub async fn warnings(config: &Config) -> Vec<(&'static str, String)> {
     warnings
         .into_iter()
         .filter_map(|(name, warning)| Some((name, warning?.to_owned())))
+        .chain(
+            setup
+                .into_iter()
+                .map(|warning| ("database set-up", warning)),
+        )
         .collect()
 }
 

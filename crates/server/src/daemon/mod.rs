@@ -14,6 +14,7 @@ mod clone_check;
 mod damage;
 mod data_directory;
 pub mod data_helper;
+mod database_setup;
 mod disk_monitor;
 pub mod doctor;
 mod error;

@@ -40,6 +40,14 @@ fn default_statuses() -> Vec<u16> {
     vec![200]
 }
 
+/// Fills in the placeholders `address`, `host` and `port`, each with `prefix` before its name.
+pub(super) fn fill_address(text: &str, prefix: &str, address: &str) -> String {
+    let port = address.rsplit_once(':').map_or("", |(_, port)| port);
+    text.replace(&format!("{{{prefix}address}}"), address)
+        .replace(&format!("{{{prefix}host}}"), &host_of(address))
+        .replace(&format!("{{{prefix}port}}"), port)
+}
+
 impl fmt::Debug for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.command.first() {
@@ -131,16 +139,19 @@ impl Endpoint {
 
     pub(super) fn with_successor(&self, id: &str, address: &str) -> Self {
         self.with_address("successor_", address)
-            .replace("{successor}", id)
+            .map_texts(|text| text.replace("{successor}", id))
     }
 
-    /// Fills in the placeholders `address`, `host` and `port`, each with `prefix` before its name.
     pub(super) fn with_address(&self, prefix: &str, address: &str) -> Self {
-        let port = address.rsplit_once(':').map_or("", |(_, port)| port);
         self.clone()
-            .replace(&format!("{{{prefix}address}}"), address)
-            .replace(&format!("{{{prefix}host}}"), &host_of(address))
-            .replace(&format!("{{{prefix}port}}"), port)
+            .map_texts(|text| fill_address(text, prefix, address))
+    }
+
+    pub(super) fn without_condition(&self) -> Self {
+        Self {
+            condition: None,
+            ..self.clone()
+        }
     }
 
     fn contains(&self, placeholder: &str) -> bool {
@@ -154,10 +165,10 @@ impl Endpoint {
     }
 
     /// Never changes the program, so that only the configuration decides what runs.
-    fn replace(mut self, placeholder: &str, value: &str) -> Self {
+    fn map_texts(mut self, change: impl Fn(&str) -> String) -> Self {
         let arguments = self.command.iter_mut().skip(1);
         for text in arguments.chain([&mut self.url]).chain(&mut self.body) {
-            *text = text.replace(placeholder, value);
+            *text = change(text);
         }
         self
     }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use super::condition::is_pointer;
-use super::{Counter, Endpoint, MemberPointers};
+use super::{Counter, Endpoint, MemberPointers, MinFollowers, RestartGuard};
 use crate::adapter::Error;
 
 /// The `[database.http]` table: the endpoints that the generic HTTP adapter calls.
@@ -35,6 +35,20 @@ pub struct Settings {
     pub follow_leader: Option<Endpoint>,
     /// Called on the leader and every follower after a transfer, to persist their roles.
     pub save_role: Option<Endpoint>,
+    /// Called on the leader to cancel a transfer that hangs.
+    pub abort_transfer: Option<Endpoint>,
+    /// Must succeed on a member before it is made the leader.
+    pub promotable: Option<Endpoint>,
+    /// Whether the node that led before a plan takes the leadership back when the plan ends.
+    #[serde(default)]
+    pub hand_back: bool,
+    /// Keeps the built-in supervisor from restarting a crashed leader while a peer has data.
+    pub restart_guard: Option<RestartGuard>,
+    /// Warns if the leader refuses writes while one follower is down.
+    pub min_followers: Option<MinFollowers>,
+    /// Set-ups that block plans, by name. Each condition holds if the database uses that set-up.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unsupported: BTreeMap<String, Endpoint>,
     /// A JSON Pointer to the group's ID in the `leader` response.
     pub cluster_id_pointer: Option<String>,
     /// A JSON Pointer to a value in the `leader` response that is true if the member does not vote.
@@ -92,6 +106,8 @@ impl Settings {
             &mut self.transfer_leadership,
             &mut self.follow_leader,
             &mut self.save_role,
+            &mut self.abort_transfer,
+            &mut self.promotable,
             &mut self.members,
             &mut self.min_version,
             &mut self.alarm,
@@ -102,7 +118,13 @@ impl Settings {
             &mut self.delegate,
             &mut self.backup,
         ];
-        optional.into_iter().flatten().chain([&mut self.health])
+        optional
+            .into_iter()
+            .flatten()
+            .chain([&mut self.health])
+            .chain(self.restart_guard.as_mut().map(|it| &mut it.empty))
+            .chain(self.min_followers.as_mut().map(|it| &mut it.required))
+            .chain(self.unsupported.values_mut())
     }
 
     fn validate_pointers(&self) -> Result<(), Error> {
@@ -120,6 +142,13 @@ impl Settings {
                 .chain(&it.name)
                 .chain(&it.learner);
             pointers.extend(all.map(|pointer| ("member_pointers", Some(pointer))));
+        }
+        if let Some(it) = &self.restart_guard {
+            pointers.push(("restart_guard", Some(&it.offset_pointer)));
+        }
+        if let Some(it) = &self.min_followers {
+            let all = [&it.required_pointer, &it.current_pointer];
+            pointers.extend(all.map(|pointer| ("min_followers", Some(pointer))));
         }
         for (setting, pointer) in pointers {
             if pointer.is_some_and(|it| !is_pointer(it)) {
@@ -180,7 +209,8 @@ impl Settings {
                 "needs `cluster_id_pointer`, because a member of another cluster would lose its data",
             ),
         ];
-        if let Some((_, setting, why)) = rules.into_iter().find(|(holds, ..)| !holds) {
+        let mut rules = rules.into_iter().chain(self.fixed_leader_rules());
+        if let Some((_, setting, why)) = rules.find(|(holds, ..)| !holds) {
             return Err(Error::BadSetting {
                 setting,
                 why: why.to_owned(),
@@ -190,6 +220,59 @@ impl Settings {
             .endpoints_mut()
             .try_for_each(|endpoint| endpoint.validate())?;
         self.validate_inventory()
+    }
+
+    /// Returns the rules for the keys of a database without elections: whether each holds, its key
+    /// and its message.
+    fn fixed_leader_rules(&self) -> [(bool, &'static str, &'static str); 6] {
+        let reaches_peers = |it: &Option<Endpoint>| it.iter().all(Endpoint::can_reach_peers);
+        let has_successor = self
+            .transfer_leadership
+            .iter()
+            .any(Endpoint::names_successor);
+        [
+            (
+                has_successor
+                    || (self.abort_transfer.is_none()
+                        && self.promotable.is_none()
+                        && !self.hand_back),
+                "transfer_leadership",
+                "must name a successor if `abort_transfer`, `promotable` or `hand_back` is set",
+            ),
+            (
+                !self.hand_back
+                    || (self.cluster_id_pointer.is_some()
+                        && reaches_peers(&self.transfer_leadership)
+                        && reaches_peers(&self.abort_transfer)),
+                "hand_back",
+                "needs `cluster_id_pointer`, and `{address}` or `{host}` in the commands `transfer_leadership` and `abort_transfer`",
+            ),
+            (
+                reaches_peers(&self.promotable),
+                "promotable",
+                "needs `{address}` or `{host}` to reach another member",
+            ),
+            (
+                self.leader.is_some()
+                    || (self.restart_guard.is_none() && self.min_followers.is_none()),
+                "leader",
+                "is required with `restart_guard` or `min_followers`",
+            ),
+            (
+                self.restart_guard.iter().all(|it| {
+                    it.empty.condition.is_some()
+                        && it.empty.can_reach_peers()
+                        && self.health.can_reach_peers()
+                }),
+                "restart_guard",
+                "needs a `condition` in `empty`, and `{address}` or `{host}` in the commands `empty` and `health`",
+            ),
+            (
+                self.unsupported.values().all(|it| it.condition.is_some()),
+                "unsupported",
+                "needs a `condition` in each probe",
+            ),
+        ]
     }
 
     fn validate_inventory(&self) -> Result<(), Error> {

@@ -18,6 +18,7 @@ use aegis_updates_host::adapter::aegis::Credentials;
 use aegis_updates_host::installation::install::Install;
 use aegis_updates_host::process::detect::DetectedManager;
 use aegis_updates_host::process::launch::Launch;
+use aegis_updates_host::process::proc;
 use aegis_updates_host::storage::files;
 use aegis_updates_host::storage::files::io_context;
 use toml::{Table, Value};
@@ -119,6 +120,15 @@ pub fn adopt(options: &AdoptOptions) -> Result<Vec<GeneratedConfig>, String> {
 /// Fails unless a working configuration can be generated for the database.
 fn check_supported(database: &RunningDatabase) -> Result<(), String> {
     let (binary, port) = (database.binary.display(), database.port);
+    if let Some(mode) = database
+        .profile
+        .as_ref()
+        .and_then(|_| unsupported_mode(database.pid))
+    {
+        return Err(format!(
+            "Valkey on port {port} runs in {mode} mode, which aegis-updates does not support. Nothing was changed"
+        ));
+    }
     let has_unit = matches!(database.manager, DetectedManager::Systemd { .. });
     match &database.profile {
         None if !database.is_aegis() => Err(format!(
@@ -131,6 +141,16 @@ fn check_supported(database: &RunningDatabase) -> Result<(), String> {
         )),
         _ => Ok(()),
     }
+}
+
+/// Reads Valkey's mode from its process title or arguments. `doctor` asks the server instead.
+fn unsupported_mode(pid: u32) -> Option<&'static str> {
+    let line = proc::command_line(pid)?.join(" ");
+    line.split(' ').find_map(|word| match word {
+        "[sentinel]" | "--sentinel" => Some("Sentinel"),
+        "[cluster]" => Some("cluster"),
+        _ => None,
+    })
 }
 
 /// Generates the configuration of the node `name`, to be written to `path`.

@@ -45,8 +45,11 @@ fn instructions(database: &RunningDatabase) -> String {
         quote(directory.join(file_name)),
     );
     let mut lines = vec![format!("# The database on port {port}")];
-    if database.data_dir().is_none() {
+    if database.profile.is_none() && database.data_dir().is_none() {
         lines.push("# WARNING: it has no --data-dir, so a restart loses all its data. Export the data first, and add that flag".to_owned());
+    }
+    if database.profile.is_some() {
+        lines.push("# WARNING: if it is its cluster's primary or leader, move that role to another member before the restart".to_owned());
     }
     lines.push(format!(
         "install -d {} && cp -p {original} {copy}",
@@ -58,7 +61,12 @@ fn instructions(database: &RunningDatabase) -> String {
         .arguments
         .concat()
         .contains(char::is_control);
+    let hides_launch = database.profile.as_ref().is_some_and(|it| it.hides_launch);
     match &database.manager {
+        // The process title has overwritten the arguments, so only the unit still has them.
+        DetectedManager::Systemd { unit } if hides_launch => lines.push(format!(
+            "# Run `systemctl edit --full {unit}`, change the program in ExecStart= to {copy}, and restart the unit"
+        )),
         DetectedManager::Systemd { unit } if is_printable => {
             // systemd would expand `%` and `$`.
             let escape = |word: &String| shell_quote(word).replace('%', "%%").replace('$', "$$");

@@ -1,0 +1,84 @@
+//! Decides whether a database that exited as its group's leader may start again.
+//!
+//! In a database without elections, it would lead again with whatever it last saved, and its
+//! followers would replace their newer data with that.
+
+/// What a probe found at another member of the group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum PeerData {
+    /// The host refused the connection, so its database is not running.
+    Down,
+    Empty,
+    Unknown,
+    Present {
+        is_leader: bool,
+        /// The position in the replication stream.
+        offset: u64,
+        can_lead: bool,
+    },
+}
+
+/// Whether the start must wait for an operator. A hold does not end because a peer goes down, since
+/// that peer may return with its data.
+pub fn must_hold(peers: &[PeerData], is_held: bool) -> bool {
+    peers.iter().any(|peer| match peer {
+        PeerData::Empty => false,
+        PeerData::Down => is_held,
+        PeerData::Unknown | PeerData::Present { .. } => true,
+    })
+}
+
+/// Returns the index of the peer that an operator should promote: one that already leads, or else
+/// the one with the newest data. `can_lead` only breaks a tie, so that the advice loses no write.
+pub fn successor(peers: &[PeerData]) -> Option<usize> {
+    let ranked = peers
+        .iter()
+        .enumerate()
+        .filter_map(|(index, peer)| match peer {
+            PeerData::Present {
+                is_leader,
+                offset,
+                can_lead,
+            } => Some(((is_leader, offset, can_lead), index)),
+            _ => None,
+        });
+    ranked.max().map(|(_, index)| index)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::PeerData::{Down, Empty, Present, Unknown};
+    use super::*;
+
+    const fn present(is_leader: bool, offset: u64, can_lead: bool) -> PeerData {
+        Present {
+            is_leader,
+            offset,
+            can_lead,
+        }
+    }
+
+    #[test]
+    fn start_is_held_while_a_peer_may_have_data() {
+        assert!(!must_hold(&[], false));
+        assert!(!must_hold(&[Empty, Down], false));
+        assert!(must_hold(&[Empty, Down], true));
+        assert!(!must_hold(&[Empty, Empty], true));
+        assert!(must_hold(&[Empty, Unknown], false));
+        assert!(must_hold(&[Down, present(false, 1, false)], false));
+    }
+
+    #[test]
+    fn successor_leads_already_or_has_the_newest_data() {
+        assert_eq!(successor(&[Down, Unknown, Empty]), None);
+        for (better, worse) in [
+            (present(true, 1, true), present(false, 2, true)),
+            (present(false, 2, false), present(false, 1, true)),
+            (present(false, 1, true), present(false, 1, false)),
+        ] {
+            assert_eq!(successor(&[better, worse]), Some(0));
+            assert_eq!(successor(&[worse, better]), Some(1));
+        }
+    }
+}

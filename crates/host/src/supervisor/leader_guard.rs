@@ -1,0 +1,142 @@
+//! Holds the start of a database that exited as its group's leader, if that start would overwrite
+//! newer data on its followers.
+//!
+//! The daemon keeps `leader.json` while the database leads. The supervisor probes the peers in that
+//! file itself, so the hold also works without the daemon. Deleting the file ends the hold.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use aegis_updates_core::host_machine::{HealthProbe, Process};
+use aegis_updates_core::restart_guard::{must_hold, successor};
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+
+use crate::adapter::{Adapter, Peer};
+use crate::process::systemd::shell_quote;
+use crate::storage::files::{self, run_blocking};
+use crate::storage::json_file;
+
+const FILE_NAME: &str = "leader.json";
+
+/// Builds the database adapter from the host's configuration file. Blocking.
+pub type AdapterLoader = Arc<dyn Fn() -> Result<Arc<Adapter>, String> + Send + Sync>;
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct LeaderRecord {
+    peers: Vec<Peer>,
+}
+
+/// The daemon's side, which writes the file.
+pub(crate) struct RoleRecorder {
+    path: PathBuf,
+    /// Only a change is written, so that an old probe does not bring back a deleted file.
+    written: Mutex<Option<(Process, Option<LeaderRecord>)>>,
+}
+
+impl RoleRecorder {
+    pub(crate) fn new(supervisor_dir: &Path) -> Self {
+        Self {
+            path: supervisor_dir.join(FILE_NAME),
+            written: Mutex::default(),
+        }
+    }
+
+    /// Records the role that `probe` found. An unknown role changes nothing.
+    pub(crate) async fn record(&self, probe: &HealthProbe, peers: Vec<Peer>) {
+        let (Some(process), Some(role)) = (probe.process, &probe.replication) else {
+            return;
+        };
+        let record = role.is_leader.then_some(LeaderRecord { peers });
+        let current = Some((process, record.clone()));
+        let mut written = self.written.lock().await;
+        if *written == current || (!role.is_leader && role.caught_up.is_err()) {
+            return;
+        }
+        let path = self.path.clone();
+        let write = move || match record {
+            Some(record) => json_file::write(&path, &record),
+            None => files::remove_durably(&path),
+        };
+        match run_blocking(write).await {
+            Ok(()) => *written = current,
+            Err(error) => tracing::warn!(%error, "failed to record the database's role"),
+        }
+    }
+}
+
+/// The supervisor's side, which reads the file.
+pub(super) struct LeaderGuard {
+    path: PathBuf,
+    load_adapter: AdapterLoader,
+    is_held: bool,
+}
+
+impl LeaderGuard {
+    pub(super) fn new(supervisor_dir: &Path, load_adapter: AdapterLoader) -> Self {
+        Self {
+            path: supervisor_dir.join(FILE_NAME),
+            load_adapter,
+            is_held: false,
+        }
+    }
+
+    pub(super) const fn is_held(&self) -> bool {
+        self.is_held
+    }
+
+    /// Allows the start after a planned stop. The file may predate the plan's handover.
+    pub(super) async fn release(&self) {
+        let path = self.path.clone();
+        if let Err(error) = run_blocking(move || files::remove_durably(&path)).await {
+            tracing::warn!(%error, "failed to remove the record of the database's role");
+        }
+    }
+
+    /// Explains why the database must not start, and what to do instead.
+    pub(super) async fn check(&mut self) -> Option<String> {
+        let remove = format!("`rm {}`", shell_quote(&self.path.to_string_lossy()));
+        let way_out = self
+            .way_out(&remove)
+            .await
+            .unwrap_or_else(|why| Some(format!("The replicas cannot be checked: {why}")));
+        self.is_held = way_out.is_some();
+        Some(format!(
+            "the start is held because the database was the primary, and its replicas would replace their data \
+             with what it last saved. {}. To start it as the primary and lose any unsaved writes, run only \
+             {remove} on its host",
+            way_out?
+        ))
+    }
+
+    /// Returns `None` if the database may start.
+    async fn way_out(&self, remove: &str) -> Result<Option<String>, String> {
+        let (path, load_adapter) = (self.path.clone(), self.load_adapter.clone());
+        let record = run_blocking(move || json_file::read(&path)).await;
+        let Some(LeaderRecord { peers }) = record.map_err(|error| error.to_string())? else {
+            return Ok(None);
+        };
+        let adapter = run_blocking(move || load_adapter()).await?;
+        let http = match &*adapter {
+            Adapter::Http(http) if http.has_restart_guard() => http,
+            _ => return Ok(None),
+        };
+        let probes: Vec<_> = peers.iter().map(|peer| http.peer_data(peer)).collect();
+        let found = join_all(probes).await;
+        if !must_hold(&found, self.is_held) {
+            return Ok(None);
+        }
+        let peer = successor(&found).and_then(|index| peers.get(index));
+        let peer = peer.ok_or(
+            "one is down or fails its probes. Run `aegis-updates doctor` on the primary's host",
+        )?;
+        Ok(http.promotion_advice(peer, &peers).map(|steps| {
+            format!(
+                "To keep the data, make {} the primary. On the former primary's host, {steps}; run {remove}. Then \
+                 send writes to {}",
+                peer.name, peer.address
+            )
+        }))
+    }
+}

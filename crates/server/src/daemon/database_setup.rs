@@ -1,0 +1,45 @@
+//! The warnings of `doctor` about how the database replicates and is restarted.
+
+use aegis_updates_host::adapter::Adapter;
+use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
+use aegis_updates_host::process::systemd::drop_in_command;
+
+use super::host;
+use crate::config::Config;
+
+/// Returns the risks in the replication settings of the running database.
+pub(super) async fn warnings(config: &Config, pid: Option<u32>) -> Vec<String> {
+    let adapter = host::adapter(config);
+    let (Ok(Adapter::Http(http)), Some(pid)) = (adapter.as_deref(), pid) else {
+        return Vec::new();
+    };
+    let mut warnings = http.setup_warnings().await;
+    if http.has_restart_guard()
+        && let Some(fix) = disable_restart_advice(pid)
+    {
+        warnings.push(format!(
+            "if the process manager restarts a crashed primary, its replicas replace their data with what it last \
+             saved. Have the database persist every write, or {fix}"
+        ));
+    }
+    warnings
+}
+
+/// Returns `None` if no external process manager restarts the process after a crash.
+fn disable_restart_advice(pid: u32) -> Option<String> {
+    match detect_manager(pid) {
+        DetectedManager::Systemd { unit } => {
+            let policy = std::process::Command::new("systemctl")
+                .args(["show", "--property", "Restart", "--value", &unit])
+                .output();
+            let stays_down =
+                policy.is_ok_and(|it| matches!(it.stdout.trim_ascii(), b"no" | b"on-success"));
+            (!stays_down)
+                .then(|| format!("run `{}`", drop_in_command(&unit, "restart", "Restart=no")))
+        }
+        DetectedManager::Pm2 { .. } | DetectedManager::Other { .. } => {
+            Some("disable automatic restarts".to_owned())
+        }
+        _ => None,
+    }
+}
