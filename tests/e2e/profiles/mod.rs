@@ -6,7 +6,9 @@ mod etcd_rolls;
 pub mod installed;
 pub mod lab;
 mod valkey;
+mod valkey_faults;
 mod valkey_rolls;
+mod valkey_setups;
 
 use std::path::Path;
 use std::time::Duration;

@@ -4,6 +4,8 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::wait::wait_for;
 use tokio::process::Command;
 
 use super::installed;
@@ -46,9 +48,33 @@ pub fn install(lab: &Lab, primary: usize) {
     }
 }
 
+/// Appends lines to the node's `valkey.conf`.
+pub fn configure(lab: &Lab, node: usize, lines: &str) {
+    let path = lab.path(node, "valkey.conf");
+    let config = fs::read_to_string(&path).unwrap();
+    fs::write(path, format!("{config}{lines}\n")).unwrap();
+}
+
+pub async fn start(lab: &Lab) {
+    lab.start().await;
+    for node in NODES {
+        link_libraries(&lab.hosts.host(node).join("updater"));
+    }
+}
+
+/// Waits until the response to `command` has the line `expected`.
+pub async fn wait_for_line(node: usize, command: &str, expected: &str) {
+    let description = format!("{command} on node {node} returns {expected}");
+    wait_for(WAIT_TIMEOUT, &description, async || {
+        let response = call(node, command).await?;
+        response.lines().any(|line| line == expected).then_some(())
+    })
+    .await;
+}
+
 /// Lets a binary in a subdirectory of `directory` find its libraries, which it loads from `../lib`.
 /// `LD_LIBRARY_PATH` is not enough, because the test run of a staged binary has no environment.
-pub fn link_libraries(directory: &Path) {
+fn link_libraries(directory: &Path) {
     let libraries = installed::bin(SERVER, NEW).with_file_name("lib");
     symlink(libraries, directory.join("lib")).unwrap();
 }

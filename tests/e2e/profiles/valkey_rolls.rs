@@ -8,32 +8,30 @@ use aegis_updates_testbed::support::wait::wait_for;
 use tokio::time::sleep;
 
 use super::isolate;
-use super::lab::NODES;
+use super::lab::{Lab, NODES};
 use super::valkey::{self, NEW, OLD, SERVER, call};
 
+/// By name order and by the daemons' leader, n2 would not be the last node.
+const PRIMARY: usize = 1;
 const WRITE_INTERVAL: Duration = Duration::from_millis(30);
 
 #[tokio::test]
 #[ignore = "needs real databases: `cargo xtask suites profiles`"]
-async fn roll_and_rollback_fail_over_once_and_keep_every_key() {
-    let Some(lab) =
-        isolate("valkey_rolls::roll_and_rollback_fail_over_once_and_keep_every_key").await
+async fn roll_and_rollback_hand_back_and_keep_every_key() {
+    let Some(lab) = isolate("valkey_rolls::roll_and_rollback_hand_back_and_keep_every_key").await
     else {
         return;
     };
-    // By name order and by the daemons' leader, n2 would not be the last node.
-    valkey::install(&lab, 1);
-    lab.start().await;
-    for node in NODES {
-        valkey::link_libraries(&lab.hosts.host(node).join("updater"));
-    }
+    valkey::install(&lab, PRIMARY);
+    valkey::configure(&lab, 0, "replica-priority 0");
+    valkey::start(&lab).await;
     let mut keys = Vec::new();
-    assert_one_failover(lab.roll(SERVER, NEW), NEW, &mut keys).await;
-    assert_one_failover(lab.assert_succeeds("rollback"), OLD, &mut keys).await;
-    lab.wait_until_ok().await;
+    assert_hands_back(&lab, lab.roll(SERVER, NEW), NEW, &mut keys).await;
+    assert_hands_back(&lab, lab.assert_succeeds("rollback"), OLD, &mut keys).await;
 }
 
-async fn assert_one_failover(
+async fn assert_hands_back(
+    lab: &Lab,
     plan: impl Future<Output = ()>,
     version: &str,
     keys: &mut Vec<String>,
@@ -41,20 +39,21 @@ async fn assert_one_failover(
     let is_done = Cell::new(false);
     let run_plan = async {
         plan.await;
+        valkey::wait_for_line(PRIMARY, "ROLE", "master").await;
+        lab.wait_until_ok().await;
         is_done.set(true);
     };
     let (primaries, ()) = tokio::join!(write_until(&is_done, keys), run_plan);
-    assert_eq!(primaries.len(), 2, "writes went to nodes {primaries:?}");
+    assert_eq!(primaries, [PRIMARY, 2, PRIMARY]);
     let (read_all, values) = (format!("MGET {}", keys.join(" ")), keys.join("\n"));
     for node in NODES {
-        let role = if node == primaries[1] {
+        let role = if node == PRIMARY {
             "role:master".to_owned()
         } else {
-            format!("master_port:{}", valkey::port(primaries[1]))
+            format!("master_port:{}", valkey::port(PRIMARY))
         };
-        let info = call(node, "INFO").await.unwrap();
         for line in [role, format!("valkey_version:{version}")] {
-            assert!(info.contains(&line), "node {node} lacks {line}:\n{info}");
+            valkey::wait_for_line(node, "INFO", &line).await;
         }
         wait_for(
             WAIT_TIMEOUT,
@@ -68,7 +67,9 @@ async fn assert_one_failover(
 /// Adds each acknowledged key to `keys`. Returns the nodes that accepted writes, in order.
 async fn write_until(is_done: &Cell<bool>, keys: &mut Vec<String>) -> Vec<usize> {
     let mut primaries = Vec::new();
-    while !is_done.get() {
+    let mut is_last_round = false;
+    while !is_last_round {
+        is_last_round = is_done.get();
         // Trying every node also finds a former primary that restarts as a second one.
         for node in NODES {
             let key = format!("key-{}", keys.len());

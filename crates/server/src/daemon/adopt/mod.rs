@@ -236,7 +236,10 @@ fn generate(
     if let Some(profile) = &database.profile {
         summary.extend(profile.notes.iter().copied().map(str::to_owned));
         set_string(&mut database_table, "adapter", "http");
-        database_table.insert("http".to_owned(), profile.probes(&url(host))?);
+        database_table.insert(
+            "http".to_owned(),
+            profile.choose_probes(&url(host), &mut summary)?,
+        );
         // Probe commands run as this user, under any process manager.
         if let Some(owner) = &database.launch.owner {
             let user = user_name(owner.user).unwrap_or(owner.user.to_string());

@@ -92,3 +92,42 @@ fn instructions(database: &RunningDatabase) -> String {
     }
     lines.join("\n")
 }
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_host::process::launch::Launch;
+
+    use super::super::profile::Profile;
+    use super::*;
+
+    #[test]
+    fn unit_is_not_rewritten_from_a_process_title() {
+        let binary = PathBuf::from("/usr/bin/valkey-server");
+        let launch = Launch {
+            arguments: vec![String::new(); 3],
+            environment: Default::default(),
+            working_dir: "/".into(),
+            owner: None,
+            limits: Default::default(),
+        };
+        let advice = instructions(&RunningDatabase {
+            profile: Profile::detect(&binary, "valkey-server *:6379", &launch),
+            pid: 1,
+            binary,
+            port: 6379,
+            host: None,
+            is_exposed: true,
+            launch,
+            manager: DetectedManager::Systemd {
+                unit: "valkey.service".to_owned(),
+            },
+        });
+        assert!(
+            advice.contains("systemctl edit --full valkey.service"),
+            "{advice}"
+        );
+        for wrong in ["printf", "systemctl restart", "--data-dir"] {
+            assert!(!advice.contains(wrong), "{advice}");
+        }
+    }
+}
