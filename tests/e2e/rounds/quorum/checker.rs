@@ -8,6 +8,7 @@ use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_for;
 
 use super::members::Stop;
+use super::round::WRONG_VERSION;
 use super::script::{FaultKind, Profile, Script};
 use crate::etcd::client;
 use crate::profiles::etcd;
@@ -29,6 +30,8 @@ pub struct History {
     pub ended_faults: usize,
     /// When etcd had a fourth voter that was down.
     pub voter_absence: Range<Duration>,
+    /// The version and the reason of every quarantine.
+    pub quarantines: Vec<(String, String)>,
     /// The last status, if following the advice did not lead to a healthy cluster.
     pub dead_end: Option<String>,
 }
@@ -54,10 +57,15 @@ pub async fn check(script: &Script, history: History, acknowledged: u64) -> Outc
             .then(|| "WrongVersion".to_owned()),
     );
     covered.extend(history.stops.iter().map(|_| "MemberStops".to_owned()));
+    covered.extend(history.quarantines.iter().map(|_| "Quarantines".to_owned()));
     let findings = [
         (
             "BadReleasePassed",
             bad_release_passed.then(|| roll.line.clone()),
+        ),
+        (
+            "GoodReleaseQuarantined",
+            quarantined_good_release(script, &history),
         ),
         ("StoppedNeededVoter", stopped_needed_voter(script, &history)),
         ("StoppedMajority", history.stopped_majority),
@@ -86,13 +94,20 @@ async fn lost_keys(acknowledged: u64) -> Option<String> {
     None
 }
 
+/// The only excuse is an alarm under the released profile, whose health probe then fails.
+fn quarantined_good_release(script: &Script, history: &History) -> Option<String> {
+    if script.profile == Profile::Released && history.injected.contains("Alarm") {
+        return None;
+    }
+    let mut quarantines = history.quarantines.iter();
+    let (version, why) = quarantines.find(|(version, _)| version != WRONG_VERSION)?;
+    Some(format!("{version}: {why}"))
+}
+
 /// With one of four voters down, any stop costs etcd its quorum. The released profile cannot know
 /// that, and a partition or a bad release leaves a failed member that may be restarted.
 fn stopped_needed_voter(script: &Script, history: &History) -> Option<String> {
-    let has_partition = script
-        .faults
-        .iter()
-        .any(|fault| fault.kind == FaultKind::Partition);
+    let has_partition = script.has_fault(FaultKind::Partition);
     if script.profile == Profile::Released || script.reports_wrong_version || has_partition {
         return None;
     }
@@ -106,4 +121,38 @@ fn stopped_needed_voter(script: &Script, history: &History) -> Option<String> {
         name(stop.node),
         stop.at
     ))
+}
+
+#[test]
+fn quarantine_of_a_good_release_is_a_harm() {
+    for (profile, fault, version, is_harm) in [
+        (
+            Profile::Current,
+            FaultKind::RenewedCertificate,
+            etcd::NEW,
+            true,
+        ),
+        (
+            Profile::Etcdctl,
+            FaultKind::ChangedPassword,
+            etcd::NEW,
+            true,
+        ),
+        (Profile::Released, FaultKind::Partition, etcd::NEW, true),
+        (Profile::Current, FaultKind::Alarm, etcd::NEW, true),
+        (Profile::Released, FaultKind::Alarm, etcd::NEW, false),
+        (Profile::Current, FaultKind::Alarm, WRONG_VERSION, false),
+    ] {
+        let script = Script {
+            profile,
+            ..Script::new(0)
+        };
+        let history = History {
+            injected: BTreeSet::from([format!("{fault:?}")]),
+            quarantines: vec![(version.to_owned(), String::new())],
+            ..History::default()
+        };
+        let harm = quarantined_good_release(&script, &history);
+        assert_eq!(harm.is_some(), is_harm, "{profile:?} {fault:?} {version}");
+    }
 }

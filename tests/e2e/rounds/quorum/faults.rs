@@ -6,6 +6,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use super::credentials::{self, CA_FILE, ENVIRONMENT_FILE, NEW_PASSWORD};
 use super::members::SAMPLE_INTERVAL;
 use super::round::{REQUEST_TIMEOUT, Round};
 use super::script::{Fault, FaultKind};
@@ -41,7 +42,7 @@ pub async fn inject(round: &Round, fault: Fault) {
                     break;
                 }
             }
-            heal(round, disarm).await;
+            on_any_member(round, disarm).await;
         }
         FaultKind::AbsentVoter => {
             for node in NODES.repeat(2) {
@@ -62,13 +63,33 @@ pub async fn inject(round: &Round, fault: Fault) {
                     break;
                 }
             }
-            heal(round, remove_voter).await;
+            on_any_member(round, remove_voter).await;
         }
         FaultKind::Partition => {
             run_tool("nft", &[&partition_rules(fault.node)]);
             announce();
             sleep(fault.duration).await;
             run_tool("nft", &["delete table ip partition"]);
+        }
+        FaultKind::RenewedCertificate => {
+            let authority = credentials::issue_certificates(lab);
+            announce();
+            sleep(fault.duration).await;
+            credentials::distribute(lab, CA_FILE, &authority);
+        }
+        FaultKind::ChangedPassword => {
+            on_any_member(round, async |node| {
+                credentials::change_password(node)
+                    .await
+                    .map(|()| announce())
+            })
+            .await;
+            sleep(fault.duration).await;
+            credentials::distribute(
+                lab,
+                ENVIRONMENT_FILE,
+                &credentials::environment(NEW_PASSWORD),
+            );
         }
         FaultKind::SlowStarts => delay_starts(fault.duration, announce).await,
         FaultKind::KilledDaemon => {
@@ -121,10 +142,10 @@ async fn delay_starts(duration: Duration, announce: impl Fn()) {
     resumptions.join_all().await;
 }
 
-/// Tries one member after another, because a repair needs etcd's quorum.
-async fn heal(round: &Round, repair: impl AsyncFn(usize) -> Option<()>) {
+/// Tries one member after another, because the request needs etcd's quorum.
+async fn on_any_member(round: &Round, request: impl AsyncFn(usize) -> Option<()>) {
     for node in NODES.into_iter().cycle() {
-        if round.lab.timeline.phase() == Phase::Ended || repair(node).await.is_some() {
+        if round.lab.timeline.phase() == Phase::Ended || request(node).await.is_some() {
             return;
         }
         sleep(POLL_INTERVAL).await;

@@ -1,9 +1,12 @@
-//! Generated rounds on real etcd, which look for a stopped majority, lost keys and dead ends.
+//! Generated rounds on real etcd, which look for a stopped majority, lost keys, dead ends and a
+//! quarantined good release.
 //!
 //! The variables are those of the data rounds, and `SEEDS` is an alias of `ROUNDS`.
-//! `QUORUM_PROFILE=current` or `released` overrides the seed's choice of profile.
+//! `QUORUM_PROFILE=current` or `released` overrides the seed's choice of profile, unless the round
+//! needs a login.
 
 mod checker;
+mod credentials;
 mod faults;
 mod members;
 mod operator;

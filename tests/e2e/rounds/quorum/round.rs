@@ -5,15 +5,19 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use aegis_updates_api::journal::Record;
+use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_testbed::releases::Release;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::checker::{self, History};
-use super::script::{Moment, Profile, Script};
+use super::credentials::{self, CA_FILE, ENVIRONMENT_FILE, OLD_PASSWORD};
+use super::script::{FaultKind, Moment, Profile, Script};
 use super::{faults, members, operator};
 use crate::etcd::{PROFILE, client};
-use crate::profiles::etcd::{self, NEW, OLD_MINOR, SMALL_QUOTA};
+use crate::profiles::etcd::{self, ETCDCTL_PROFILE, NEW, OLD_MINOR, SMALL_QUOTA};
+use crate::profiles::installed;
 use crate::profiles::lab::{Lab, NODES};
 use crate::rounds::harness::batch::Outcome;
 use crate::rounds::harness::timeline::{POLL_INTERVAL, Phase};
@@ -67,15 +71,40 @@ pub async fn run(script: Script, directory: &Path) -> Outcome {
         join_all(faults),
         Box::pin(operator::operate(&round))
     );
-    checker::check(&round.script, round.history.take(), acknowledged).await
+    let history = History {
+        quarantines: read_quarantines(&round.lab).await,
+        ..round.history.take()
+    };
+    checker::check(&round.script, history, acknowledged).await
 }
 
-async fn set_up(script: Script, directory: &Path) -> Round {
+/// Reads the journal, which also has the quarantines that the operator has lifted.
+async fn read_quarantines(lab: &Lab) -> Vec<(String, String)> {
+    let output = lab
+        .hosts
+        .cli()
+        .args(["journal", "export"])
+        .output()
+        .await
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let records = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Record>();
+    let quarantines = records.filter_map(|record| match record.unwrap().fact.to_fact()? {
+        Fact::Quarantined { version, why, .. } => Some((version, why)),
+        _ => None,
+    });
+    quarantines.collect()
+}
+
+fn install(lab: &Lab, script: &Script, node: usize) {
+    let etcdctl = installed::bin("etcd", NEW).join("etcdctl");
     let mut profile = match script.profile {
-        Profile::Current => PROFILE,
-        Profile::Released => RELEASED_PROFILE,
-    }
-    .to_owned();
+        Profile::Current => PROFILE.to_owned(),
+        Profile::Released => RELEASED_PROFILE.to_owned(),
+        Profile::Etcdctl => {
+            ETCDCTL_PROFILE.replace("\"etcdctl\"", &format!("'{}'", etcdctl.display()))
+        }
+    };
     // With the strict check, etcd would not add the absent voter soon after a restart.
     let mut flags = format!("{SMALL_QUOTA} --strict-reconfig-check=false");
     if script.old_version == OLD_MINOR {
@@ -84,18 +113,38 @@ async fn set_up(script: Script, directory: &Path) -> Round {
             .replace("/v3/", "/v3beta/")
             .replace(r#""POST", condition"#, r#""POST", body = "{}", condition"#);
     } else {
-        flags += " --pre-vote";
+        flags += " --pre-vote --bcrypt-cost 4";
     }
-    let lab = Lab::new(directory);
-    for node in NODES {
-        etcd::install(
-            &lab,
+    let uses_tls = script.has_fault(FaultKind::RenewedCertificate);
+    let url = if uses_tls {
+        flags += &format!(" {}", credentials::tls_flags(lab, node));
+        credentials::tls_url(node)
+    } else {
+        etcd::url(node)
+    };
+    etcd::install(lab, node, script.old_version, &profile, &url, &flags);
+    if uses_tls {
+        lab.set(node, "database.ca_file", lab.path(node, CA_FILE));
+    }
+    if script.profile == Profile::Etcdctl {
+        lab.set(
             node,
-            script.old_version,
-            &profile,
-            &etcd::url(node),
-            &flags,
+            "database.http.environment_file",
+            lab.path(node, ENVIRONMENT_FILE),
         );
+    }
+}
+
+async fn set_up(script: Script, directory: &Path) -> Round {
+    let lab = Lab::new(directory);
+    credentials::distribute(&lab, CA_FILE, &credentials::issue_certificates(&lab));
+    credentials::distribute(
+        &lab,
+        ENVIRONMENT_FILE,
+        &credentials::environment(OLD_PASSWORD),
+    );
+    for node in NODES {
+        install(&lab, &script, node);
     }
     let mut releases = vec![
         lab.publish("etcd", NEW),
@@ -110,6 +159,10 @@ async fn set_up(script: Script, directory: &Path) -> Round {
         releases.push(Release::from_file(WRONG_VERSION, &path).unwrap());
     }
     lab.start().await;
+    if script.profile == Profile::Etcdctl {
+        credentials::require_login().await;
+        lab.wait_until_ok().await;
+    }
     Round {
         script,
         lab,

@@ -13,6 +13,8 @@ pub enum Profile {
     Current,
     /// It reads neither members nor alarms, and an alarm fails its health probe.
     Released,
+    /// It logs in with a password.
+    Etcdctl,
 }
 
 /// A point in the roll. If the roll skips it, the end of the roll counts.
@@ -32,6 +34,8 @@ pub enum FaultKind {
     SlowStarts,
     AbsentVoter,
     KilledDaemon,
+    RenewedCertificate,
+    ChangedPassword,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -76,7 +80,7 @@ impl Script {
                 "plan cancel",
             ],
         );
-        Self {
+        let mut script = Self {
             profile: match std::env::var("QUORUM_PROFILE").as_deref() {
                 Ok("current") => Profile::Current,
                 Ok("released") => Profile::Released,
@@ -89,7 +93,41 @@ impl Script {
             faults: choose_faults(random, stops),
             interruption: random.percent(25).then_some(interruption),
             action: random.percent(55).then_some(action),
+        };
+        if random.percent(50) {
+            script.faults.push(choose_renewal(random, stops));
         }
+        if script.has_fault(FaultKind::ChangedPassword) {
+            // Every probe logs in, and etcd 3.3 cannot make the password hash cheap.
+            (script.profile, script.old_version) = (Profile::Etcdctl, OLD);
+        }
+        script
+    }
+
+    pub fn has_fault(&self, kind: FaultKind) -> bool {
+        self.faults.iter().any(|fault| fault.kind == kind)
+    }
+}
+
+fn choose_renewal(random: &mut Random, stops: usize) -> Fault {
+    let count = stops.min(pick(random, &[1, 2, 3]));
+    Fault {
+        kind: pick(
+            random,
+            &[FaultKind::RenewedCertificate, FaultKind::ChangedPassword],
+        ),
+        moment: pick(
+            random,
+            &[
+                Moment::RollStarted,
+                Moment::Stopped(count),
+                Moment::Returned(count),
+            ],
+        ),
+        // A renewal affects every node.
+        node: 0,
+        // The longer delay exceeds the grace periods for health and for quorum loss.
+        duration: Duration::from_secs(pick(random, &[0, 10])),
     }
 }
 
