@@ -2,13 +2,16 @@
 //! blocking.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
 use std::net::SocketAddr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use procfs::net::{TcpNetEntry, TcpState};
-use procfs::process::Stat;
+use procfs::process::{Process, Stat};
 use procfs::{FromRead as _, ProcError};
 
 use super::idle;
@@ -69,13 +72,34 @@ pub fn open_executable(pid: u32) -> io::Result<File> {
 
 /// Returns the path of the process's executable, without the ` (deleted)` suffix that the kernel
 /// adds once the file is replaced or removed.
+///
+/// systemd's `ExecPaths=` makes the file a mount point. Replacing the file detaches that mount, and
+/// the kernel then reports `/`. In that case, returns the file by which the process was started.
 pub fn executable_path(pid: u32) -> Option<PathBuf> {
-    use std::ffi::OsStr;
-    use std::os::unix::ffi::OsStrExt;
     let path = fs::read_link(format!("/proc/{pid}/exe")).ok()?;
     let bytes = path.as_os_str().as_bytes();
     let bytes = bytes.strip_suffix(b" (deleted)").unwrap_or(bytes);
-    Some(PathBuf::from(OsStr::from_bytes(bytes)))
+    if bytes != b"/" {
+        return Some(PathBuf::from(OsStr::from_bytes(bytes)));
+    }
+    let program = execve_path(pid).or_else(|| command_line(pid)?.first().map(PathBuf::from))?;
+    let path = fs::read_link(format!("/proc/{pid}/cwd"))
+        .ok()?
+        .join(program);
+    Some(path.canonicalize().unwrap_or(path))
+}
+
+/// Returns the path that was passed to `execve`, if this user may trace the process. Unlike the
+/// command line, it is intact in a process that sets its title, as Valkey does.
+fn execve_path(pid: u32) -> Option<PathBuf> {
+    const AT_EXECFN: u64 = 31;
+    const PATH_MAX: usize = 4096;
+    let process = Process::new(i32::try_from(pid).ok()?).ok()?;
+    let address = *process.auxv().ok()?.get(&AT_EXECFN)?;
+    let mut buffer = [0; PATH_MAX];
+    let length = process.mem().ok()?.read_at(&mut buffer, address).ok()?;
+    let path = buffer.get(..length)?.split(|byte| *byte == 0).next()?;
+    (!path.is_empty()).then(|| PathBuf::from(OsStr::from_bytes(path)))
 }
 
 /// Returns the process's arguments, starting with the program name.
@@ -401,6 +425,28 @@ mod tests {
             "this test needs permission to create a mount namespace"
         );
         assert!(is_listed);
+    }
+
+    #[test]
+    #[ignore = "needs root: cargo xtask test --real"]
+    fn finds_retitled_process_whose_bind_mounted_binary_was_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().canonicalize().unwrap();
+        let script = "cp /bin/sleep db && cp db new && ln -s db link && mount --bind db db \
+                      && exec -a title $PWD/link 60";
+        let mut unshare = std::process::Command::new("unshare");
+        unshare.args(["--mount", "bash", "-c", script]);
+        let mut child = unshare.current_dir(&root).spawn().unwrap();
+        let pid = child.id();
+        let has_started = || command_line(pid).is_some_and(|words| words[0] == "title");
+        while !has_started() && child.try_wait().unwrap().is_none() {
+            std::thread::yield_now();
+        }
+        fs::rename(root.join("new"), root.join("db")).unwrap();
+        let found = find_database(&root.join("db").into(), 0);
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert_eq!(found, Some(pid));
     }
 
     #[test]
