@@ -11,6 +11,7 @@ use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli, run_cli_ok};
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use serde_json::{Value, json};
 
+use crate::inputs::run_cases;
 use crate::rounds::host_faults::FAKETIME;
 
 /// Gives the host a new peer port from its next start, as if it had moved to another network.
@@ -175,6 +176,40 @@ async fn removed_host_rejoins_without_database_restart() {
         before,
         "the database must not have been restarted"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rejoined_canary_keeps_its_labels_and_is_rolled_back() {
+    let mut cluster = stage::cluster().await;
+    stage::observe(&cluster).await;
+    wait_for_voters(&cluster, 3).await;
+    let roll = "au node label n2 rack=r7; au node label n3 rack=r7; mint 1.1.0 a
+        roll 1.1.0 --url $WEB/a --sha256 $(sha a) --nodes n2,n3 --canary 1 || says canary au status";
+    run_cases(&cluster, &[("roll the canary", roll)]).await;
+    let response = cluster.api.get("/nodes/n2", WAIT_TIMEOUT).await.unwrap();
+    let canary = if response["node"]["version"] == "1.1.0" {
+        "n2"
+    } else {
+        "n3"
+    };
+    cluster.host_mut(canary).unwrap().stop().await.unwrap();
+    let remove = format!("within 60 au cluster remove {canary}");
+    run_cases(&cluster, &[("remove it", &remove)]).await;
+    let data_dir = cluster.directory().join(canary).join("updater");
+    for name in ["raft", "tls", "member.json"] {
+        std::fs::rename(
+            data_dir.join(name),
+            cluster.directory().join(format!("damaged-{name}")),
+        )
+        .unwrap();
+    }
+    join_cluster(&mut cluster, canary).await;
+    wait_for_voters(&cluster, 3).await;
+    let roll_back = format!(
+        "says r7 au node show {canary}; within 20 says Updated au plan show p-1 --output json
+        au rollback; within 20 says '^OK 3 nodes on 1.0.0' au status"
+    );
+    run_cases(&cluster, &[("roll it back", &roll_back)]).await;
 }
 
 async fn wait_for_voters(cluster: &Cluster, count: usize) {

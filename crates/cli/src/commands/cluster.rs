@@ -202,6 +202,18 @@ fn print_removal_hints(node: &str) {
     );
 }
 
+async fn warn_if_rejoin_loses_state(session: &Session, node: &str) {
+    let needed = aegis_updates_core::base::version::Cluster::FOURTH;
+    let cluster = session.client.cluster().await;
+    if cluster.is_ok_and(|cluster| cluster.version < needed) {
+        note!(
+            "warning: below cluster version 4, {node} does not get its labels and unacknowledged \
+             losses back if it joins again. If an active plan has updated it, a rollback will not \
+             include it, unless you first run `aegis-updates plan cancel`"
+        );
+    }
+}
+
 // `asked` is the API's name for the member that served the request.
 const CLUSTER: &[Column<Cluster>] = columns![Cluster:
     "cluster" cluster, "version" version, "incarnation" incarnation, "leader" leader, "term" term,
@@ -261,6 +273,7 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> CommandResul
             replace(session, ReplaceMemberRequest { old, new }).await?
         }
         ClusterVerb::Remove { node } => {
+            warn_if_rejoin_loses_state(session, &node).await;
             confirm::by_name(
                 session,
                 &format!("{node} will be removed from the cluster."),

@@ -39,6 +39,9 @@ impl Cluster {
     /// Adds the record of lost data, the retry of a failed rollback, and the restore of a
     /// data-directory copy.
     pub const THIRD: Self = Self(3);
+    /// Keeps a removed node's labels, losses and rollback target until it joins again, and lets a
+    /// plan that allows drift clear it.
+    pub const FOURTH: Self = Self(4);
 }
 
 impl Default for Cluster {
@@ -51,7 +54,7 @@ impl Supported {
     /// The range that this build supports.
     pub const THIS_BUILD: Self = Self {
         oldest: Cluster::FIRST,
-        newest: Cluster::THIRD,
+        newest: Cluster::FOURTH,
     };
 
     /// The range assumed for a daemon that does not report one.

@@ -38,6 +38,7 @@ pub mod preconditions;
 pub mod quarantine;
 pub mod quorum_loss;
 pub mod refusal;
+pub mod removed_nodes;
 pub mod restart;
 pub mod rollback_preference;
 pub mod scope_status;

@@ -1,5 +1,6 @@
 //! Creates the state row of a new node, for `FormCluster` and `JoinCluster`.
 
+use super::removed_nodes;
 use super::state::State;
 use crate::base::digest::Digest;
 use crate::base::ids::{Generation, MemberId, NodeName};
@@ -38,7 +39,7 @@ pub(crate) fn insert_node(
     // that a node that reuses a name has a newer generation than any that the old host may still
     // hold.
     let number = state.head.applied;
-    let node = Node {
+    let mut node = Node {
         name: name.clone(),
         member,
         address: new_node.address.to_owned(),
@@ -64,5 +65,6 @@ pub(crate) fn insert_node(
         marked_down: None,
         losses: Vec::new(),
     };
+    removed_nodes::restore_node(state, &mut node);
     state.nodes.insert(node);
 }

@@ -12,6 +12,7 @@ use utoipa::ToSchema;
 
 use super::commands::{Change, Settings};
 use super::refusal::Refusal;
+use super::removed_nodes::RemovedNode;
 use super::submission::RequestKey;
 use super::table::{Row, Rows, Table};
 use crate::access::principal::Principal;
@@ -141,6 +142,9 @@ pub struct ClusterMeta {
     /// The labels from a restored backup, by node, until that node joins.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub restored_labels: BTreeMap<NodeName, BTreeMap<NodeName, NodeName>>,
+    /// What removed nodes get back if they join again, oldest first. From cluster version 4.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed_nodes: Vec<RemovedNode>,
     /// The discovery and sharing policies. From cluster version 3.
     #[serde(default, skip_serializing_if = "Distribution::is_default")]
     pub distribution: Distribution,

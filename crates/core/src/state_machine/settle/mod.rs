@@ -18,7 +18,9 @@ use super::commands::access::replace_admin;
 use super::refusal::Refusal;
 use super::state::State;
 use super::transitions::{begin_automatic_rollback, mark_failed, transition_node, transition_plan};
-use super::{data_checks, preconditions, quarantine, rollback_preference, snapshots};
+use super::{
+    data_checks, preconditions, quarantine, removed_nodes, rollback_preference, snapshots,
+};
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
 use crate::base::ids::{NodeName, PlanId};
@@ -39,6 +41,7 @@ type Rule<'a> = &'a dyn Fn(&mut State, &mut Context<'_>, &Plan) -> Result<(), Re
 /// databases, so some rules skip them.
 pub fn settle(state: &mut State, context: &mut Context<'_>, host: Option<&NodeName>) {
     replace_admin::settle(state, context);
+    removed_nodes::settle(state, context);
     for id in state.active_plan_ids() {
         settle_plan(state, context, id, host);
     }
@@ -77,6 +80,7 @@ fn settle_plan(state: &mut State, context: &mut Context<'_>, id: PlanId, host: O
     {
         quarantine::quarantine_if_failed(state, context, id);
         clear_staging_intents(state, id);
+        removed_nodes::settle(state, context);
     }
 }
 

@@ -22,7 +22,7 @@ use crate::state_machine::test_log::{PLAN, START_WALL_MS, TestCluster, name};
 
 const TTL: u64 = 60_000;
 
-fn create_token(id: &str, grants: Permission) -> Command {
+pub(super) fn create_token(id: &str, grants: Permission) -> Command {
     Command::CreateToken(CreateToken {
         id: id.to_owned(),
         hash: Digest::of(id.as_bytes()),
@@ -33,7 +33,7 @@ fn create_token(id: &str, grants: Permission) -> Command {
 }
 
 /// Builds the request of node `number` to join. The nonce identifies retries of the same request.
-fn join(token: &str, number: u64, nonce: &str) -> Command {
+pub(super) fn join(token: &str, number: u64, nonce: &str) -> Command {
     Command::JoinCluster(JoinCluster {
         token: Digest::of(token.as_bytes()),
         nonce: Digest::of(nonce.as_bytes()),
@@ -107,12 +107,12 @@ fn join_requires_valid_join_token() {
 }
 
 /// Builds the command that starts a membership change. `CloseMembership` ends it.
-fn open(change: Change) -> Command {
+pub(super) fn open(change: Change) -> Command {
     Command::OpenMembership(OpenMembership { change })
 }
 
 /// `reachable` is whether the leader has seen the node's host recently.
-fn remove(number: u64, reachable: bool) -> Change {
+pub(super) fn remove(number: u64, reachable: bool) -> Change {
     let node = name(number);
     Change::Remove { node, reachable }
 }

@@ -44,6 +44,7 @@ mod large_cluster;
 mod leader;
 
 mod members;
+mod rejoin;
 
 mod ca_rotation;
 

@@ -7,6 +7,7 @@ use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Change, Proposer};
 use crate::state_machine::refusal::Refusal;
+use crate::state_machine::removed_nodes;
 use crate::state_machine::state::{Reply, State};
 
 /// Completing a removal deletes the node from the state and from its active plan, so it no longer
@@ -36,6 +37,7 @@ impl Apply for CloseMembership {
             remember_demotion(state, &change);
         }
         if let (Change::Remove { node, .. }, true) = (&change, done) {
+            removed_nodes::remember(state, node);
             if state.nodes.remove(node).is_some() {
                 context.facts.push(Fact::NodeRemoved { node: node.clone() });
             }
