@@ -14,3 +14,16 @@ async fn cancelled_irreversible_roll_is_not_answered_with_an_older_rollback() {
         roll 2.0.0; within 20 says '^OK 3 nodes on 2.0.0' au status"#;
     run_cases(&cluster, &[("cancelled after the canary", script)]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn suggested_roll_starts_an_upgraded_package_and_can_be_rolled_back() {
+    let cluster = stage::cluster().await;
+    stage::observe(&cluster).await;
+    let script = r#"au cluster set --url-allow upload://; within 20 says '^OK' au status
+        mint 1.1.0 "$INSTALLED.new"; mv "$INSTALLED.new" "$INSTALLED"
+        within 20 says 'roll VERSION --file /' au status
+        roll 1.1.0 $(au status | sed -n 's/.*aegis-updates roll VERSION//p')
+        within 20 says '1.1.0 on n1' au status; fails says 'node accept' au status
+        au rollback; within 20 says '^OK 3 nodes on 1.0.0' au status"#;
+    run_cases(&cluster, &[("one upgraded host", script)]).await;
+}

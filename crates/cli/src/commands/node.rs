@@ -222,7 +222,7 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> CommandResult {
             } else {
                 note!(
                     "accepted the binary installed on {node}; it takes effect at the next start. To start it with the usual \
-                     checks, run `aegis-updates roll VERSION`"
+                     checks, run the `roll` command that `aegis-updates status` prints"
                 )
             }
         }

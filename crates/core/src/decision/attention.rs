@@ -17,7 +17,7 @@ use super::rollout::{is_reachable, unreachable_wait};
 use super::wait_reasons::{Help, Wait, WaitKind};
 use super::{
     automatic, ca_rotation, data_advice, degraded, down_hosts, group_problems, group_quorum,
-    mixed_versions, outage, paused, wait_reasons,
+    mixed_versions, outage, paused, replaced_binaries, wait_reasons,
 };
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeName, PlanId};
@@ -100,6 +100,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     // Adjust the suggested commands so that each would be accepted.
     apply_no_return(state, &mut waits);
     suggest_restore(state, &mut waits);
+    replaced_binaries::add_advice(state, view, &mut waits);
     data_advice::add_rollback_flags(view, &mut waits);
     degraded::add_flags(state, view, &mut waits);
     outage::escalate_stuck_waits(view, &mut waits);

@@ -99,6 +99,9 @@ pub struct Remarks {
     /// Configuration changes that take effect at the next planned restart.
     #[serde(rename = "pending")]
     pub pending_changes: Option<String>,
+    /// The path of the installed binary, quoted for a shell, while the database runs another one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaced_binary: Option<String>,
     /// A problem that needs an operator, even if the database appears healthy.
     #[serde(rename = "trouble")]
     pub problem: Option<String>,

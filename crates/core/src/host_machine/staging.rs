@@ -100,11 +100,10 @@ fn preflight(
             digest.map_or("no file".to_owned(), |known_digest| known_digest.short())
         };
         let detail = format!(
-            "drift: {} is installed but {} is running; run `aegis-updates node accept {}` to accept the \
-             installed binary, or add `--allow-drift` to replace it",
+            "drift: {} is installed but {} is running; add `--allow-drift` to install this plan's \
+             binary, or run `aegis-updates status` to see how to start the installed one",
             describe_digest(observed.installed),
             describe_digest(observed.digest),
-            context.ledger.node
         );
         return work::fail(context, Step::Staging, Class::StagingFailed, detail);
     }

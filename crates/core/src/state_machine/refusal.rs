@@ -136,7 +136,7 @@ refusals! {
         "run `aegis-updates node arm NODE` for each, so that plans can update them";
     #[error("the installed binary on {node} differs from the running one: {detail}")]
     Drift { node: NodeName, detail: String } = "drift", Unprocessable, Client,
-        "to restore the running binary, run `aegis-updates restart --nodes {node} --allow-drift`; to keep the installed one, run `aegis-updates node accept {node}`; to replace it with the release, add --allow-drift";
+        "to start the installed binary, run `aegis-updates roll VERSION --file FILE --allow-drift` with its version and path; to restore the running one, run `aegis-updates restart --nodes {node} --allow-drift`; to roll another release, add --allow-drift";
     #[error("plan {plan} is still active")]
     PlanLive { plan: PlanId } = "plan_live", Conflict, Client,
         "run `aegis-updates status` to see its progress and how to end it";

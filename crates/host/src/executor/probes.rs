@@ -13,6 +13,7 @@ use crate::adapter::Probe;
 use crate::availability::readiness::{ReadinessSwitch, State};
 use crate::binary::free_space;
 use crate::binary::install::start_lock;
+use crate::process::systemd::shell_quote;
 use crate::process::{Error, RunningProcess, proc};
 use crate::protection::Protector;
 use crate::storage::files::run_blocking;
@@ -172,7 +173,7 @@ impl Executor {
     ) -> Sample {
         let Database {
             digest,
-            installed: _,
+            installed,
             version,
             healthy,
             drained,
@@ -216,6 +217,8 @@ impl Executor {
                 }),
                 manager: Some(probe.manager.name.clone()).filter(|name| !name.is_empty()),
                 pending_changes: probe.manager.pending_changes.clone(),
+                replaced_binary: (digest.is_some() && digest != installed)
+                    .then(|| shell_quote(&self.paths.install.program().to_string_lossy())),
                 // Only one problem is reported, so these are in order of priority.
                 problem: error_while_healthy
                     .or(ledger

@@ -20,6 +20,7 @@ mod revert;
 
 mod group;
 mod quorum;
+mod replaced_binaries;
 mod replication;
 
 mod waits;

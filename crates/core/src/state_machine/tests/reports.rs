@@ -10,6 +10,7 @@
 
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
+use crate::base::version::Cluster;
 use crate::fleet::observation::{Database, IntentResult, Notice, Observation, Rejoin, Report};
 use crate::journal::fact::Fact;
 use crate::plans::plan::Status as PlanStatus;
@@ -339,4 +340,20 @@ fn external_change_pauses_plan_once() {
     cluster.report(3, Report::Noticed(acted)).unwrap();
     assert!(matches!(cluster.facts[..], [Fact::ActedIsolated { .. }]));
     assert_eq!(cluster.status(), PlanStatus::InProgress);
+}
+
+#[test]
+fn update_that_allows_drift_clears_it_from_version_4() {
+    for (version, allow_drift, is_cleared) in [
+        (Cluster::FOURTH, true, true),
+        (Cluster::FOURTH, false, false),
+        (Cluster::THIRD, true, false),
+    ] {
+        let mut cluster = TestCluster::rolling(3, Strategy::default());
+        cluster.state.head.version = version;
+        cluster.plan().strategy.allow_drift = allow_drift;
+        cluster.node(2).drift = Some("replaced".to_owned());
+        cluster.update(2);
+        assert_eq!(cluster.node(2).drift.is_none(), is_cleared);
+    }
 }

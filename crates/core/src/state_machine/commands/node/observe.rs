@@ -21,7 +21,7 @@ use crate::plans::plan::{self, Plan};
 use crate::plans::progress::{Status, Step};
 use crate::plans::spec::{Binary, Kind};
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::commands::{Apply, ClearDrift, Proposer};
 use crate::state_machine::data_checks;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
@@ -254,10 +254,30 @@ fn confirm_update(
 ) -> Result<(), Refusal> {
     let name = &observation.node;
     if serves_binary(&observation.database, state.plan(plan)?.target_of(name)) {
+        clear_allowed_drift(state, context, name, plan)?;
         return transition_node(state, context, plan, name, |status| status.updated());
     }
     let detail = state.stored_text().update_unconfirmed();
     mark_failed(state, context, plan, name, Class::HealthGateFailed, &detail)
+}
+
+/// Clears the drift of a node that a plan with `allow_drift` has verified on its installed binary.
+/// The operator has already consented to the change, so `node accept` would add nothing.
+fn clear_allowed_drift(
+    state: &mut State,
+    context: &mut Context<'_>,
+    name: &NodeName,
+    plan: PlanId,
+) -> Result<(), Refusal> {
+    let plan = state.plan(plan)?;
+    // A rollback plan only inherits the flag from its update.
+    let is_allowed = plan.strategy.allow_drift && plan.kind != Kind::Rollback;
+    let database = &state.node(name)?.database;
+    if state.head.version >= Cluster::FOURTH && is_allowed && database.installed == database.digest
+    {
+        ClearDrift { node: name.clone() }.apply(state, context)?;
+    }
+    Ok(())
 }
 
 /// Marks the node as rolled back if the report confirms the rollback target, and fails it
