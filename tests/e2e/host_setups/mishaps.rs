@@ -163,3 +163,15 @@ fn database_that_outlives_its_port_is_explained() {
         {{ roll 1.1.0 --in-flight abort --stop-timeout 3s --timeout 30s || true; }} | tr -s ' \\n' ' ' | grep 'closed its port.*127.0.0.1'"
     ));
 }
+
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
+fn failed_exec_start_pre_does_not_quarantine_the_release() {
+    Host::boot().run(&format!(
+        r#"cp /releases/1.0.0 /run/allowed
+        {PLAIN_UNIT} RestartSec=30 TimeoutStopSec=300 'ExecStartPre=/usr/bin/cmp /run/allowed /opt/aegis/aegis-server'; form
+        if roll 1.1.0 --skip-rehearsal; then exit 1; fi
+        status_has 'ExecStartPre=/usr/bin/cmp ended with exit status 1'
+        cp /releases/1.1.0 /run/allowed; roll 1.1.0 --skip-rehearsal"#
+    ));
+}

@@ -4,6 +4,7 @@
 use super::context::{Flow, StepContext};
 use super::input::HealthProbe;
 use super::ledger::{Phase, Work};
+use super::part::RejoinPart;
 use super::{probes, work};
 use crate::base::duration::Millis;
 use crate::base::failure::Class;
@@ -51,15 +52,35 @@ pub(super) fn fail_if_unhealthy(
     let Phase::At(step) = work.phase else {
         return None;
     };
+    if is_catching_up(context, work, probe) {
+        context.memory.catching_up_ms = probe.at_ms;
+        return None;
+    }
     let grace = work.intent.deadlines.health_grace;
     let since = context.memory.unhealthy_since_ms?;
-    let unhealthy =
-        context.elapsed(since) > grace.0 && probe.age_ms(context.now.ms) <= HEALTH_AGE_MAX.0;
+    let since = since.max(context.memory.catching_up_ms);
+    if context.elapsed(since) <= grace.0 || probe.age_ms(context.now.ms) > HEALTH_AGE_MAX.0 {
+        return None;
+    }
     let detail = format!(
         "health checks failed for longer than {grace}: {}",
         probe.describe()
     );
-    unhealthy.then(|| fail_health_check(context, step, probe, detail))
+    let detail = work::add_timeout_flag_if_running(context, detail, "--health-grace");
+    Some(fail_health_check(context, step, probe, detail))
+}
+
+/// Whether a verified member responds and has yet to catch up with its group. A replica may report
+/// itself unhealthy while it loads its leader's data, so only the rejoin deadline limits that time.
+fn is_catching_up(context: &StepContext, work: &Work, probe: &HealthProbe) -> bool {
+    let target = work.intent.goal.target_binary();
+    let replication = probe.replication.as_ref();
+    work.phase == Phase::At(Step::Rejoining)
+        && RejoinPart::from(work.part) == RejoinPart::AwaitPeers
+        && replication.is_some_and(|it| it.caught_up.is_err())
+        && probe.responds()
+        && probe.database.digest == target.map(|it| it.digest)
+        && !context.memory.has_crashed(probe)
 }
 
 /// Fails the work because the database is unhealthy. If the cause may lie outside the release, the
@@ -70,6 +91,19 @@ pub(super) fn fail_health_check(
     probe: &HealthProbe,
     detail: String,
 ) -> Flow {
+    match outside_cause(context, probe) {
+        Some(cause) => work::fail(
+            context,
+            step,
+            Class::RejoinFailed,
+            format!("{detail}; {cause}"),
+        ),
+        None => work::fail(context, step, Class::HealthGateFailed, detail),
+    }
+}
+
+/// Returns what, other than the release, may keep a running database from being healthy.
+pub(super) fn outside_cause(context: &StepContext, probe: &HealthProbe) -> Option<&'static str> {
     let replication = probe.replication.as_ref();
     // A member that starts without a quorum may not respond at all.
     let is_running = (probe.responds() || (replication.is_some() && !probe.is_down()))
@@ -89,13 +123,5 @@ pub(super) fn fail_health_check(
         (replication.is_some() && probes::is_isolated(context))
             .then_some("the host cannot reach the others")
     };
-    match cause.filter(|_| is_running) {
-        Some(cause) => work::fail(
-            context,
-            step,
-            Class::RejoinFailed,
-            format!("{detail}; {cause}"),
-        ),
-        None => work::fail(context, step, Class::HealthGateFailed, detail),
-    }
+    cause.filter(|_| is_running)
 }

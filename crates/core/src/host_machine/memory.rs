@@ -53,6 +53,12 @@ pub struct Memory {
     pub restarts: Vec<(u64, Option<Digest>)>,
     /// The process manager's restart count when it was first read after a planned start.
     pub restart_count_baseline: Option<u64>,
+    /// When the new process was first found to have exited during verification.
+    pub first_exit_ms: Option<u64>,
+    /// The database restarted after verification, and has not been healthy since.
+    pub has_unreported_restart: bool,
+    /// When the database was last seen catching up with its group after verification.
+    pub catching_up_ms: u64,
     /// Consecutive probes that showed the expected state.
     pub good_probes: u32,
     /// Consecutive probes that showed the expected binary with an unexpected version.

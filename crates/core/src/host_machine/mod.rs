@@ -49,6 +49,7 @@
 //! | `permits`, `probes`, `reports` | Generations and permits, health probes, outgoing reports |
 //! | `part` | The substeps of each phase, as the ledger stores them |
 //! | `staging`, `drain`, `swap`, `verify`, `revert` | The steps |
+//! | `health_gate`, `exits` | Whether a restarted database is slow, unhealthy or crashing |
 //! | `isolation`, `fallback`, `restore` | Recovery without a plan, after losing quorum or a failed rollback |
 //! | `data_checks`, `data_loss` | Protection of client data |
 
@@ -83,6 +84,7 @@ mod verify;
 
 mod revert;
 
+mod exits;
 mod fallback;
 mod health_gate;
 mod isolation;

@@ -12,7 +12,7 @@ use super::context::StepContext;
 use super::data_checks::DataEffect;
 use super::input::{EffectOutput, Failure, HealthProbe, Process};
 use super::ledger::{Phase, Work};
-use super::{data_checks, reports};
+use super::{data_checks, exits, reports};
 use crate::base::digest::Digest;
 use crate::base::limits::{ISOLATED_AFTER, PROBE_AGE_MAX};
 use crate::fleet::intent::Goal;
@@ -34,12 +34,14 @@ pub(super) fn handle_probe(context: &mut StepContext, probe: HealthProbe) {
         return;
     }
     if context.ledger.in_flight.is_none() {
+        exits::record(context, &probe);
         detect_external_change(context, &probe);
     }
     let probe = context.memory.flag_crash_loop(probe);
     update_health_counters(context, &probe);
     record_good_binary(context, &probe);
     context.memory.probe = Some(probe);
+    exits::report_recovery(context);
 }
 
 /// Updates the health counters. From `Verifying` on, a probe counts as good only if it shows

@@ -13,11 +13,11 @@ use std::collections::BTreeMap;
 
 use super::action::Effect;
 use super::context::{Flow, StepContext};
-use super::health_gate::{await_recent_probe, fail_health_check, fail_if_unhealthy};
+use super::health_gate::{await_recent_probe, fail_health_check, fail_if_unhealthy, outside_cause};
 use super::input::{FailureKind, HealthProbe};
 use super::ledger::{Phase, Work};
 use super::part::{RejoinPart, SoakPart};
-use super::{data_checks, work};
+use super::{data_checks, exits, work};
 use crate::base::duration::{Millis, format_duration};
 use crate::base::failure::Class;
 use crate::base::limits::HEALTH_AGE_MAX;
@@ -32,8 +32,6 @@ const PEERS_TIMEOUT: Millis = Millis(2_000);
 ///
 /// Aegis contacts its peers after two seconds and then every five.
 const PEER_LISTING_TIMEOUT: Millis = Millis(10_000);
-/// This many crashes fail verification immediately, without waiting for the timeout.
-const CRASHES_MAX: u64 = 3;
 /// The delay before a failed undrain is retried.
 const UNDRAIN_RETRY_INTERVAL: Millis = Millis(1_000);
 /// The delay before the host checks are run again.
@@ -69,9 +67,7 @@ pub(super) fn drive_verifying(context: &mut StepContext, work: &Work, probe: &He
         return flow;
     }
     // Not verified yet. Fail early on repeated crashes or on a consistently wrong version.
-    if count_crashes(context, work, probe) >= CRASHES_MAX {
-        let detail =
-            format!("the database restarted unexpectedly {CRASHES_MAX} times during verification");
+    if let Some(detail) = exits::verification_failure(context, work, probe) {
         return work::fail(context, Step::Verifying, Class::HealthGateFailed, detail);
     }
     if context.memory.wrong_versions >= required_probes {
@@ -112,23 +108,8 @@ pub(super) fn drive_verifying(context: &mut StepContext, work: &Work, probe: &He
     if context.memory.wrong_versions > 0 {
         return work::fail(context, Step::Verifying, Class::VersionMismatch, detail);
     }
+    let detail = work::add_timeout_flag_if_running(context, detail, "--verify-deadline");
     fail_health_check(context, Step::Verifying, probe, detail)
-}
-
-/// Counts the crashes during verification. It also uses the process manager's count, because
-/// probes rarely see a process that exits at startup.
-fn count_crashes(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> u64 {
-    let probed_restarts = context.memory.restarts.iter();
-    let probed_restarts = probed_restarts
-        .filter(|(at_ms, _)| *at_ms > work.since_ms)
-        .count();
-    // An earlier probe lacks the attempts to start the binary while its files were being prepared.
-    if probe.at_ms < work.since_ms {
-        return probed_restarts as u64;
-    }
-    let count = probe.manager.restarts;
-    let baseline = *context.memory.restart_count_baseline.get_or_insert(count);
-    (probed_restarts as u64).max(count.saturating_sub(baseline))
 }
 
 /// Returns the node to rotation: waits until it has rejoined, undrains it, makes it ready and
@@ -163,6 +144,7 @@ pub(super) fn drive_rejoining(context: &mut StepContext, work: &Work, probe: &He
                 Some(failure) => format!("failed to query any peer: {}", failure.detail),
                 None => "no healthy peer saw this database rejoin".to_owned(),
             };
+            let detail = work::add_timeout_flag_if_running(context, detail, "--rejoin-deadline");
             work::fail(context, Step::Rejoining, Class::RejoinFailed, detail)
         }
         RejoinPart::AwaitPeers => {
@@ -196,7 +178,7 @@ pub(super) fn drive_rejoining(context: &mut StepContext, work: &Work, probe: &He
 }
 
 /// Waits until the database has caught up with its replication group. At the timeout an update
-/// fails, but a rollback continues, because there is no older binary to return to.
+/// fails, but a healthy rollback continues, because there is no older binary to return to.
 fn await_catch_up(
     context: &mut StepContext,
     work: &Work,
@@ -210,10 +192,16 @@ fn await_catch_up(
             context.next_part()
         }
         Some(_) if !timed_out => Flow::Wait,
-        Some(_) if matches!(work.intent.goal, Goal::Rollback { .. }) => accept_own_health(context),
+        Some(_) if probe.database.healthy && matches!(work.intent.goal, Goal::Rollback { .. }) => {
+            accept_own_health(context)
+        }
         Some(why) => {
             let timeout = work.intent.deadlines.rejoin;
             let detail = format!("the database did not catch up within {timeout}: {why}");
+            let detail = match outside_cause(context, probe) {
+                Some(cause) => format!("{detail}; {cause}"),
+                None => work::add_timeout_flag_if_running(context, detail, "--rejoin-deadline"),
+            };
             work::fail(context, Step::Rejoining, Class::RejoinFailed, detail)
         }
     }

@@ -14,7 +14,7 @@ use super::context::{Flow, StepContext};
 use super::data_checks::DataEffect;
 use super::input::{EffectOutput, Failure, FailureKind, HealthProbe};
 use super::ledger::{Phase, Work};
-use super::part::Part;
+use super::part::{Part, RestartPart};
 use super::permits::PermitStatus;
 use super::{data_loss, drain, fallback, permits, probes, reports, revert, staging, swap, verify};
 use crate::base::failure::Class;
@@ -174,6 +174,7 @@ pub(super) fn enter(context: &mut StepContext, step: Step) -> Flow {
     });
     if step == Step::Verifying {
         probes::reset_health_counters(context);
+        context.memory.first_exit_ms = None;
         context.request_probe();
     }
     // A restart plan downloads nothing, so its staging step is not reported.
@@ -307,7 +308,44 @@ pub(super) fn fail_with_effect_error(
         }
         class => class,
     };
-    fail(context, step, class, failure.detail.clone())
+    let flag = context.work().and_then(|it| timeout_flag(step, it.part));
+    let detail = match flag.filter(|_| failure.kind == FailureKind::TimedOut) {
+        Some(flag) => add_timeout_flag(context, failure.detail.clone(), flag),
+        None => failure.detail.clone(),
+    };
+    fail(context, step, class, detail)
+}
+
+/// Returns the command-line flag that limits the effect of this part, if there is one.
+fn timeout_flag(step: Step, part: Part) -> Option<&'static str> {
+    match step {
+        Step::Staging => Some("--staging-deadline"),
+        Step::Draining => Some("--drain-timeout"),
+        Step::Restarting if RestartPart::from(part) == RestartPart::Stop => Some("--stop-timeout"),
+        Step::Restarting => Some("--start-timeout"),
+        _ => None,
+    }
+}
+
+/// Names the flag that raises a timeout, except in a rollback, whose command has no such flags.
+fn add_timeout_flag(context: &StepContext, detail: String, flag: &str) -> String {
+    if context.work().is_some_and(Work::is_rollback) {
+        return detail;
+    }
+    format!("{detail}; to allow more time, raise {flag}")
+}
+
+/// Like `add_timeout_flag`, but not for a database that has exited, which more time does not help.
+pub(super) fn add_timeout_flag_if_running(
+    context: &StepContext,
+    detail: String,
+    flag: &str,
+) -> String {
+    let probe = context.memory.probe.as_ref();
+    if probe.is_some_and(|it| it.is_down() || context.memory.has_crashed(it)) {
+        return detail;
+    }
+    add_timeout_flag(context, detail, flag)
 }
 
 /// Records the target as the last good binary and reports success.

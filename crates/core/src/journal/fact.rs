@@ -296,7 +296,7 @@ say!("plan {plan}: check `{gate}` was overridden")
     ExternalChange { node: NodeName, detail: String }
         about node => say!("{node} was changed outside aegis-updates: {detail}");
     ActedIsolated { node: NodeName, detail: String }
-        about node => say!("{node} acted while isolated from the cluster: {detail}");
+        about node => say!("{node} reported an unplanned event: {detail}");
     DriftCleared { node: NodeName }
         about node => say!("the external change to {node} was accepted");
     /// The node lost data without an operator's consent.

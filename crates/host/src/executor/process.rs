@@ -80,7 +80,10 @@ impl Executor {
         };
         let started = match timeout(time_limit.as_duration(), started).await {
             Ok(started) => started.map_err(process_failure),
-            Err(_) => Err(timed_out("starting the database", time_limit)),
+            Err(_) => Err(Failure {
+                is_own: self.process.is_preparing_start(),
+                ..timed_out("starting the database", time_limit)
+            }),
         };
         self.crashes
             .end_restart(started.as_ref().ok().map(|running| running.identity));

@@ -375,7 +375,9 @@ async fn wait_until_healthy(
         }),
         wait_result = timeout(limit.as_duration(), until_healthy) => wait_result,
     };
-    wait_result.map_err(|_| format!("was not healthy after {limit} ({last_probe})"))
+    wait_result.map_err(|_| {
+        format!("was not healthy after {limit}, the plan's --verify-deadline ({last_probe})")
+    })
 }
 
 /// Counts the started database's records.

@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::external::{ServiceBackend, ServiceState, ServiceStatus, run, run_unchecked};
-use super::launch_inputs::LaunchInputs;
 use super::{Error, proc};
 use crate::installation::install::Install;
 use crate::storage::files;
@@ -59,14 +58,10 @@ impl ServiceBackend for CommandBackend {
             };
             Ok(ServiceStatus {
                 pid,
-                state,
-                auto_restart: true,
-                restart_delay: Duration::ZERO,
-                launch_inputs: LaunchInputs::default(),
-                last_exit: None,
-                drift: None,
                 stop_blocker: Some(STOP_UNSUPPORTED.to_owned()),
-                restart_count: 0,
+                // A wrapper script may not have executed the binary yet.
+                is_start_pending: state == ServiceState::AwaitingRestart,
+                ..ServiceStatus::new(state)
             })
         })
     }

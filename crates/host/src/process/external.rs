@@ -24,6 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::dependents::Dependents;
 use super::detect::{DetectedManager, describe_move, detect_manager, serving_process};
 use super::launch_inputs::LaunchInputs;
+use super::start_attempt::{Decision, StartAttempt};
 use super::{
     Error, FAILURE_LOG_LINES, ProcessIdentity, ProcessManager, StopMethod, format_failure, proc,
 };
@@ -34,11 +35,6 @@ use crate::storage::{files, json_file};
 
 /// The database is not the daemon's child, so its exit and start are detected by polling.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long to wait for an automatic restart after it was due, before requesting one.
-const AUTO_RESTART_TIMEOUT: Duration = Duration::from_secs(1);
-/// A restart delay up to this length is waited out. A start request could arrive just after the
-/// manager has started the database, and would restart it a second time.
-const SHORT_RESTART_DELAY: Duration = Duration::from_secs(3);
 /// How long a status that reports drift is cached. An operator is probably correcting it.
 const DRIFT_CACHE_TTL: Duration = Duration::from_secs(3);
 /// Keeps a hung `systemctl`, `pm2` or configured command from blocking the daemon.
@@ -135,6 +131,29 @@ pub struct ServiceStatus {
     pub stop_blocker: Option<String>,
     /// The number of automatic restarts since the manager last reset its counter.
     pub restart_count: u64,
+    /// The manager may still be working on a start, so a missing process does not show an exit.
+    pub is_start_pending: bool,
+    /// Why the last start failed before the manager executed the binary.
+    pub setup_failure: Option<String>,
+}
+
+impl ServiceStatus {
+    /// Returns the status of an automatically restarted service of which only `state` is known.
+    pub(super) fn new(state: ServiceState) -> Self {
+        Self {
+            pid: None,
+            state,
+            auto_restart: true,
+            restart_delay: Duration::ZERO,
+            launch_inputs: LaunchInputs::default(),
+            last_exit: None,
+            drift: None,
+            stop_blocker: None,
+            restart_count: 0,
+            is_start_pending: false,
+            setup_failure: None,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -341,7 +360,7 @@ impl ExternalManager {
     /// Waits for a new database process, and requests a start if the manager does not start one.
     /// The caller has to apply a timeout.
     async fn wait_for_start(&self) -> Result<ProcessIdentity, Error> {
-        let (mut start_requested, mut awaiting_since) = (false, None);
+        let (began, mut attempt) = (Instant::now(), StartAttempt::default());
         let stopped_process = self.last_stopped().await;
         loop {
             match self.find().await? {
@@ -349,33 +368,38 @@ impl ExternalManager {
                 // The old process is still shutting down.
                 Some(_) => {}
                 None => {
-                    // A query can take seconds, so its result may be as old as its start.
-                    let queried_at = Instant::now();
-                    let ServiceStatus {
-                        state,
-                        restart_delay,
-                        ..
-                    } = self.refresh_status().await?;
-                    let expects_auto_restart = state == ServiceState::AwaitingRestart
-                        && restart_delay <= SHORT_RESTART_DELAY
-                        && queried_at
-                            < *awaiting_since.get_or_insert_with(Instant::now)
-                                + restart_delay
-                                + AUTO_RESTART_TIMEOUT;
-                    if state != ServiceState::Up && !expects_auto_restart {
-                        if start_requested && state == ServiceState::Failed {
-                            let why =
-                                format!("{} stopped trying to restart it", self.backend.name());
-                            return Err(Error::StartFailed { why });
+                    let queried_at = began.elapsed();
+                    let status = self.refresh_status().await?;
+                    match attempt.decide(&status, queried_at, began.elapsed()) {
+                        Decision::Wait => {}
+                        Decision::RequestStart => {
+                            self.backend.start(status.state).await?;
+                            attempt.record_request(began.elapsed());
                         }
-                        if !start_requested {
-                            self.backend.start(state).await?;
-                            start_requested = true;
+                        Decision::GaveUp => {
+                            return Err(self.start_error(status, "stopped trying to restart it"));
+                        }
+                        Decision::Exits => {
+                            return Err(self.start_error(status, "starts it, but it exits at once"));
                         }
                     }
                 }
             }
             sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Blames the release for a failed start, unless the manager never executed it.
+    fn start_error(&self, status: ServiceStatus, symptom: &str) -> Error {
+        let manager = self.backend.name();
+        match status.setup_failure {
+            Some(why) => Error::Manager {
+                manager,
+                why: format!("the database was not started, because {why}"),
+            },
+            None => Error::StartFailed {
+                why: format!("{manager} {symptom}"),
+            },
         }
     }
 
@@ -511,6 +535,13 @@ impl ProcessManager for ExternalManager {
         Some(format!("to start it, run `{command}` on its host"))
     }
 
+    fn is_preparing_start(&self) -> bool {
+        // Configured commands report a crash loop and a slow start alike, as `AwaitingRestart`.
+        self.cache().status.as_ref().is_some_and(|(_, status)| {
+            status.is_start_pending && status.state != ServiceState::AwaitingRestart
+        })
+    }
+
     fn restarts_after_crash(&self) -> bool {
         true
     }
@@ -560,6 +591,7 @@ mod tests {
 
     use super::*;
     use crate::process::own_process::passed_in_own_process;
+    use crate::process::start_attempt::AUTO_RESTART_TIMEOUT;
     use crate::process::{CommandBackend, StopSignal};
 
     /// Stops a process whose PID is in `NODE`, and returns the signal that ended it.
@@ -637,17 +669,7 @@ mod tests {
             } else {
                 states[0]
             };
-            let status = ServiceStatus {
-                pid: None,
-                state,
-                auto_restart: true,
-                restart_delay: Duration::ZERO,
-                launch_inputs: LaunchInputs::default(),
-                last_exit: None,
-                drift: None,
-                stop_blocker: None,
-                restart_count: 0,
-            };
+            let status = ServiceStatus::new(state);
             Box::pin(async move {
                 sleep(self.query_time).await;
                 Ok(status)

@@ -26,6 +26,7 @@ pub mod lock;
 mod own_process;
 mod pm2;
 pub mod proc;
+mod start_attempt;
 mod stop;
 pub mod subprocess;
 pub mod systemd;
@@ -114,6 +115,11 @@ pub trait ProcessManager: Send + Sync + 'static {
     /// part of `describe_failure`, whose text stays in a plan after the database has recovered.
     fn start_advice(&self) -> Option<String> {
         None
+    }
+
+    /// Whether the manager, when last queried, was still preparing to execute the binary.
+    fn is_preparing_start(&self) -> bool {
+        false
     }
 
     /// Discards cached status, so that the next decision is based on a fresh query.

@@ -238,6 +238,8 @@ impl ProcessEntry {
             drift,
             stop_blocker,
             restart_count: restart_time,
+            is_start_pending: false,
+            setup_failure: None,
         }
     }
 }
@@ -385,6 +387,8 @@ mod tests {
             drift: None,
             stop_blocker: status_of("\"status\":\"online\"").stop_blocker,
             restart_count: 4,
+            is_start_pending: false,
+            setup_failure: None,
         };
         assert!(expected.stop_blocker.is_some());
         assert_eq!(

@@ -6,6 +6,7 @@
 //! and `rollback(false)` that of a healthy one.
 
 use super::harness::{Harness, new, rollback, update};
+use crate::base::digest::Digest;
 use crate::base::failure::Class;
 use crate::fleet::observation::IntentResult;
 
@@ -117,4 +118,23 @@ fn planned_restarts_do_not_count() {
     harness.apply_intent(rollback(false));
     assert!(matches!(harness.finish(), IntentResult::RolledBack { .. }));
     assert!(harness.host.memory.restarts.is_empty());
+}
+
+#[test]
+fn exit_without_a_restart_fails_verification_unless_the_host_rebooted() {
+    for has_rebooted in [false, true] {
+        let mut harness = Harness::new();
+        harness.unhealthy.insert(new().digest);
+        harness.apply_intent(update());
+        while harness.model.running != Some(new().digest) {
+            harness.run_for(250);
+        }
+        harness.model.running = None;
+        if has_rebooted {
+            harness.now.boot = Digest::of(b"next boot");
+            harness.crash();
+        }
+        harness.run_for(Harness::deadlines().health_grace.0 + 1_000);
+        assert_eq!(harness.applied.result.is_none(), has_rebooted);
+    }
 }

@@ -1,7 +1,7 @@
 //! Tests the waits that end on evidence: a database that has caught up, and load balancers that
 //! have acknowledged the node's readiness.
 
-use super::harness::{Harness, rollback, update};
+use super::harness::{Harness, new, rollback, update};
 use crate::base::duration::Millis;
 use crate::base::failure::Class;
 use crate::fleet::observation::{IntentResult, Rejoin};
@@ -55,6 +55,44 @@ fn update_fails_and_rollback_continues_if_the_node_never_catches_up() {
             rejoin: Rejoin::SelfCheck
         }
     );
+}
+
+/// Returns a host whose verified database has been loading data for ten times `health_grace`.
+fn loading_after_restart() -> Harness {
+    let mut harness = lagging_after_restart();
+    harness.applied.intent.as_mut().unwrap().deadlines.rejoin = Millis::seconds(50);
+    harness.always_responds = true;
+    harness.unhealthy.insert(new().digest);
+    harness.run_for(30_000);
+    assert_eq!(harness.applied.result, None);
+    harness
+}
+
+#[test]
+fn loading_replica_survives_a_missed_response() {
+    let mut harness = loading_after_restart();
+    harness.always_responds = false;
+    harness.run_for(1_000);
+    harness.unhealthy.clear();
+    harness.replication = replica(Ok(()));
+    assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
+}
+
+#[test]
+fn loading_replica_blames_the_release_only_if_it_hangs_or_crashes() {
+    for (responds, crashes, expected, flag) in [
+        (true, 0, Class::RejoinFailed, Some("--rejoin-deadline")),
+        (false, 0, Class::HealthGateFailed, Some("--health-grace")),
+        (true, 1, Class::HealthGateFailed, None),
+    ] {
+        let mut harness = loading_after_restart();
+        harness.always_responds = responds;
+        harness.model.pid += crashes;
+        let IntentResult::Failed { class, detail, .. } = harness.finish() else {
+            panic!("expected a failure");
+        };
+        assert_eq!((class, detail.split("raise ").nth(1)), (expected, flag));
+    }
 }
 
 fn acknowledge(harness: &mut Harness, ready: bool, since_ms: u64) {

@@ -14,7 +14,7 @@ use crate::base::duration::Millis;
 use crate::base::failure::Class;
 use crate::base::limits::HEALTH_AGE_MAX;
 use crate::fleet::intent::Goal;
-use crate::fleet::observation::{IntentResult, Rejoin};
+use crate::fleet::observation::{IntentResult, Notice, Rejoin};
 use crate::host_machine::{Action, Effect, Failure, FailureKind, Input, advance};
 use crate::plans::progress::Step;
 
@@ -269,4 +269,39 @@ fn standalone_database_serves_before_peers_see_it() {
             .count(),
         1
     );
+}
+
+#[test]
+fn crash_during_soak_is_reported_and_restarts_the_soak() {
+    let mut harness = soaking_host();
+    harness.run_for(1_000);
+    harness.manager.failure = Some("signal 11".to_owned());
+    harness.model.pid += 1;
+    harness.run_for(Harness::deadlines().soak.0);
+    assert_eq!(harness.applied.result, None);
+    assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
+    let notices = harness.notices();
+    assert!(
+        matches!(&notices[..], [Notice::ActedIsolated { detail }] if detail.ends_with("signal 11")),
+        "{notices:?}"
+    );
+}
+
+#[test]
+fn timeout_names_its_flag() {
+    for (effect, flag) in [
+        ("stop", "--stop-timeout"),
+        ("start", "--start-timeout"),
+        ("none", "--verify-deadline"),
+    ] {
+        let mut harness = Harness::new();
+        harness.unhealthy.insert(new().digest);
+        harness.failures = vec![(effect, Failure::new(FailureKind::TimedOut, "slow")); 2];
+        harness.apply_intent(update());
+        let result = harness.finish();
+        assert!(
+            matches!(&result, IntentResult::Failed { detail, .. } if detail.ends_with(flag)),
+            "{result:?}"
+        );
+    }
 }

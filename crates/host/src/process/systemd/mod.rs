@@ -2,9 +2,11 @@
 //! the backends of `ExternalManager`.
 //!
 //! `ownership` decides which processes belong to a unit, and `drift` detects changes to the unit.
+//! `setup` recognizes a start that failed before the database was executed.
 
 mod drift;
 mod ownership;
+mod setup;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -25,7 +27,7 @@ use crate::storage::files;
 /// The shortest safe `TimeoutStopSec`. The database may need this long to save its data.
 const MIN_STOP_TIMEOUT: Duration = Duration::from_secs(300);
 const PROPERTIES: &str = "LoadState,ActiveState,SubState,Job,MainPID,NRestarts,Restart,RestartUSec,KillMode,TimeoutStopUSec,\
-    ExecStart,ExecMainCode,ExecMainStatus,Environment,EnvironmentFiles";
+    Result,ExecStartPre,ExecStart,ExecMainCode,ExecMainStatus,Environment,EnvironmentFiles";
 /// The properties that list the units which systemd stops together with this one: those with
 /// `Requires=`, `Requisite=`, `BindsTo=` or `PartOf=` on it.
 const DEPENDENTS: [&str; 4] = ["RequiredBy", "RequisiteOf", "BoundBy", "ConsistsOf"];
@@ -122,6 +124,7 @@ struct UnitProcesses {
     database: Option<u32>,
     direct: Option<DirectProcess>,
     launch_inputs: LaunchInputs,
+    setup_failure: Option<String>,
 }
 
 impl UnitProcesses {
@@ -145,6 +148,7 @@ impl UnitProcesses {
             database,
             direct,
             launch_inputs: inputs.unwrap_or_default(),
+            setup_failure: setup::failure(properties, programs),
         }
     }
 }
@@ -178,6 +182,8 @@ fn service_status(unit: &str, properties: &Properties, processes: UnitProcesses)
         stop_blocker,
         restart_count: properties.get("NRestarts").parse().unwrap_or(0),
         last_exit: properties.last_exit(),
+        is_start_pending: !properties.get("Job").is_empty(),
+        setup_failure: processes.setup_failure,
     }
 }
 

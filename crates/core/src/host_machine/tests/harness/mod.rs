@@ -112,6 +112,8 @@ pub(crate) struct Harness {
     is_prepared_early: bool,
     /// Binaries that are unhealthy when they run.
     pub unhealthy: BTreeSet<Digest>,
+    /// A running database responds even while it is unhealthy.
+    pub always_responds: bool,
     /// Binaries whose certificate the daemon does not trust.
     pub untrusted: BTreeSet<Digest>,
     /// Whether load balancers may send clients to the node.
@@ -199,6 +201,7 @@ impl Harness {
             manager: ManagerStatus::default(),
             is_prepared_early: false,
             unhealthy: BTreeSet::new(),
+            always_responds: false,
             untrusted: BTreeSet::new(),
             ready: true,
             peers: BTreeMap::from([("node-2".to_owned(), Some(0))]),
@@ -289,7 +292,7 @@ impl Harness {
             },
             waited_ms: self.response_ms,
             reports_healthy: healthy || is_access_refused,
-            has_response: is_access_refused,
+            has_response: is_access_refused || (self.always_responds && digest.is_some()),
             is_access_refused,
             process_error: None,
             process: self.model.identity().map(|process| Process {
