@@ -12,6 +12,8 @@ use aegis_updates_host::adapter::http::Http;
 use aegis_updates_host::adapter::{Adapter, Error, Flush, Peer, PeerView, RejoinEvidence, http};
 use aegis_updates_host::availability::health;
 use aegis_updates_host::availability::health::{HealthCheck, check_node_health, wait_for_healthy};
+use aegis_updates_host::protection::launcher::Helper;
+use aegis_updates_host::protection::preview::DataPreview;
 use aegis_updates_testbed::support::node::{NODE_TIMEOUT, NodeSetup};
 use aegis_updates_testbed::support::release::{Recipe, Release};
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
@@ -231,6 +233,38 @@ async fn wait_for_healthy_checks_expected_version() {
     let error = wait_for_healthy(&check, Some("1.1.0")).await.unwrap_err();
     assert_eq!(error.class(), Class::VersionMismatch);
     assert!(matches!(error, health::Error::WrongVersion { found, .. } if found == "1.0.0"));
+}
+
+#[tokio::test]
+async fn preview_stops_warning_once_the_login_is_corrected() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path();
+    let mut fixture = NodeSetup::new(root, "n1");
+    fixture.environment.extend([
+        ("REFERENCE_USERNAME", USER.to_owned()),
+        ("REFERENCE_PASSWORD", PASSWORD.to_owned()),
+    ]);
+    let _node = fixture.start_healthy(&build_release(root).path).await;
+    let Adapter::Aegis(aegis) = adapter(&fixture, Some((USER, "wrong"))) else {
+        unreachable!()
+    };
+    let aegis = aegis.with_files(Some(root.join("login")), root.join("fence"));
+    let helper = Helper {
+        directory: root.join("checks"),
+        command: vec!["false".into()],
+        transient_unit: None,
+    };
+    let preview = DataPreview::new(Adapter::Aegis(aegis).into(), helper);
+    let warns = async || {
+        preview
+            .warnings()
+            .await
+            .concat()
+            .contains("refused the login")
+    };
+    assert!(warns().await);
+    std::fs::write(root.join("login"), format!("{USER}\n{PASSWORD}\n")).unwrap();
+    assert!(!warns().await);
 }
 
 #[tokio::test]

@@ -66,6 +66,7 @@ async fn probes_work_with_the_ca_and_a_client_certificate_and_fail_without() {
             Connection {
                 timeout: Duration::from_secs(5),
                 ca_file,
+                address: client.address(),
                 ..Default::default()
             },
         )
@@ -78,6 +79,37 @@ async fn probes_work_with_the_ca_and_a_client_certificate_and_fail_without() {
     .await;
     let health = trusted.health().await;
     assert_eq!((health.healthy, health.version), (true, Some(new.version)));
+
+    // Neither a half-written file nor one that the member does not know yet replaces a working one.
+    let stranger = self::authority();
+    let own = directory.path().join("client.pem");
+    let trust = directory.path().join("trust.pem");
+    fs::copy(&identity, &own).unwrap();
+    fs::write(&trust, authority.pem()).unwrap();
+    let connect = || adapter(Some(trust.clone()), Some(own.clone())).unwrap();
+    for (file, wrong, right) in [
+        (
+            &own,
+            issue(&stranger, "127.0.0.1"),
+            issue(&authority, "127.0.0.1"),
+        ),
+        (&trust, stranger.pem(), authority.pem()),
+    ] {
+        let running = connect();
+        for content in [&wrong[..100], &wrong] {
+            fs::write(file, content).unwrap();
+            assert_eq!(running.health().await.detail, "healthy");
+        }
+        let restarted = connect();
+        // The member's alert races with its reset of the connection.
+        for _ in 0..30 {
+            let probe = restarted.probe(&[], WAIT_TIMEOUT).await;
+            let names_file = probe.health.detail.contains(file.to_str().unwrap());
+            assert!(probe.is_access_refused && names_file, "{probe:?}");
+        }
+        fs::write(file, right).unwrap();
+        assert_eq!(restarted.health().await.detail, "healthy");
+    }
 
     let anonymous = adapter(Some(ca_file.clone()), None).unwrap();
     assert!(!anonymous.health().await.healthy);

@@ -23,6 +23,8 @@ pub enum Error {
         origin: String,
         status: ExitStatus,
         quote: String,
+        /// The output reports a refused login or certificate.
+        is_refusal: bool,
     },
     #[error("{origin} timed out")]
     CommandTimedOut { origin: String },
@@ -52,6 +54,13 @@ pub enum Error {
 }
 
 impl Error {
+    pub(super) fn is_timeout(&self) -> bool {
+        match self {
+            Self::NoResponse { source, .. } => source.is_timeout(),
+            _ => matches!(self, Self::CommandTimedOut { .. }),
+        }
+    }
+
     /// Classifies the failure of a request that counts data.
     pub(super) fn into_unknown(self, has_credentials: bool) -> Unknown {
         let detail = self.to_string();

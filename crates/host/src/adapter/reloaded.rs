@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use super::Error;
 
 /// Reads and validates a small file. Blocking.
-type Read<T> = fn(&Path) -> Result<T, Error>;
+pub(super) type Read<T> = fn(&Path) -> Result<T, Error>;
 
 #[derive(Debug)]
 pub(super) struct Reloaded<T> {
@@ -49,6 +49,15 @@ impl<T: Clone + PartialEq> Reloaded<T> {
         let mut values = vec![self.latest.clone(), self.working.clone()];
         values.dedup();
         values
+    }
+
+    /// Names the file for an operator, with the reason if its content is ignored.
+    pub fn describe(&self) -> Option<String> {
+        let (path, read) = self.file.as_ref()?;
+        Some(match read(path) {
+            Ok(_) => path.display().to_string(),
+            Err(error) => format!("{}, which is ignored because {error}", path.display()),
+        })
     }
 
     pub fn confirm(&mut self, value: T) {

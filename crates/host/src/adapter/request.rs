@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use aegis_updates_http_client as http_client;
-use aegis_updates_http_client::{TlsTrust, TrustError, TrustedCertificates};
+use aegis_updates_http_client::{TlsTrust, TrustError};
 use reqwest::redirect::Policy;
 use reqwest::{Client, RequestBuilder, Response, StatusCode};
 use serde_json::Value;
@@ -96,16 +96,6 @@ pub(super) async fn read(mut response: Response, url: &str) -> Result<BufferedRe
         url: url.to_owned(),
         status,
         body,
-    })
-}
-
-/// Loads the certificates to trust for a database that serves HTTPS. Blocking.
-pub(crate) fn trusted_certificates(
-    ca_file: &Path,
-    tls_name: Option<&str>,
-) -> Result<TrustedCertificates, Error> {
-    load_pem("ca_file", ca_file, |pem| {
-        TrustedCertificates::from_pem(pem, tls_name)
     })
 }
 

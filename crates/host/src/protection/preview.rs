@@ -40,6 +40,7 @@ impl DataPreview {
         if let Some((_, warnings)) = cache
             .as_ref()
             .filter(|(at, _)| at.elapsed() < CACHE_LIFETIME)
+            && !self.is_login_corrected(warnings).await
         {
             return warnings.clone();
         }
@@ -56,6 +57,13 @@ impl DataPreview {
         warnings
     }
 
+    /// Whether `warnings` reports a refused login that works now. The check is cheap, because a
+    /// refused login is not sent again.
+    async fn is_login_corrected(&self, warnings: &[String]) -> bool {
+        warnings.contains(&count_warning(&Unknown::LoginRefused))
+            && self.adapter.probe_count().await != Err(Unknown::LoginRefused)
+    }
+
     async fn collect_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         match self.adapter.probe_count().await {
@@ -66,9 +74,7 @@ impl DataPreview {
                     self.adapter.why_uncountable()
                 )];
             }
-            Err(why) => warnings.push(format!(
-                "data is counted on copies, which takes longer, because {why}"
-            )),
+            Err(why) => warnings.push(count_warning(&why)),
         }
         if let Err(why) = self.helper.run::<()>(Job::ProbeSandbox).await {
             warnings.push(format!(
@@ -93,4 +99,8 @@ impl DataPreview {
         }
         warnings
     }
+}
+
+fn count_warning(why: &Unknown) -> String {
+    format!("data is counted on copies, which takes longer, because {why}")
 }

@@ -94,6 +94,11 @@ pub async fn run(config_path: &Path, job_path: &Path, isolated: bool) -> Result<
     if config.database.adapter == database::Adapter::Aegis {
         let file = &mut config.database.credentials_file;
         file.take_if(|path| Credentials::from_file(path).is_err());
+    } else if let Some(http) = &mut config.database.http
+        && !matches!(job, Job::Trial(_))
+    {
+        (http.environment_file, http.client_certificate) = (None, None);
+        config.database.credentials_file = None;
     }
     let adapter = host::adapter(&config).map_err(|error| error.to_string())?;
     helper::execute(

@@ -107,6 +107,9 @@ pub fn adapter(config: &Config) -> Result<Arc<Adapter>, Error> {
                 ca_file: database.ca_file.clone(),
                 tls_name: database.tls_name.clone(),
                 credentials,
+                credentials_file: database.credentials_file.clone(),
+                ca_copy: Some(DataDirectory::of(config).database_certificates()),
+                read_environment: Some(probe_commands::reload_secrets),
             };
             Adapter::Http(Box::new(
                 Http::new(configured.clone(), connection).map_err(Error::Adapter)?,

@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use aegis_updates_host::adapter;
-use aegis_updates_host::adapter::http::CommandRunner;
+use aegis_updates_host::adapter::http::{CommandRunner, Environment};
 use aegis_updates_host::storage::files::io_context;
 
 use super::host::{Error, lookup_user, read_environment};
@@ -37,7 +37,23 @@ pub(super) fn runner(database: &Database, settings: &Http) -> Result<CommandRunn
     })
 }
 
-fn read_secrets(path: &Path) -> Result<Vec<(String, String)>, Error> {
+/// Reads the environment file of a running daemon. `status` shows the error, so it must not quote
+/// the file.
+pub(super) fn reload_secrets(path: &Path) -> Result<Environment, adapter::Error> {
+    read_secrets(path).map_err(|error| {
+        let why = match error {
+            Error::Adapter(error) => return error,
+            Error::Environment { problem, .. } => format!("has an error in line {}", problem.line),
+            error => format!("is not usable: {error}"),
+        };
+        adapter::Error::Credentials {
+            path: path.to_owned(),
+            why,
+        }
+    })
+}
+
+fn read_secrets(path: &Path) -> Result<Environment, Error> {
     let metadata = path.metadata().map_err(io_context("read", path));
     if metadata.map_err(Error::Io)?.mode() & 0o077 != 0 {
         return Err(Error::Adapter(adapter::Error::Credentials {

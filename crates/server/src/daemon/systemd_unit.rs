@@ -199,7 +199,7 @@ fn required_settings(config: &Config, instance: Option<&str>) -> Vec<String> {
                 database
                     .http
                     .iter()
-                    .flat_map(|http| &http.client_certificate),
+                    .flat_map(|http| http.client_certificate.iter().chain(&http.environment_file)),
             )
     };
     if accessed().any(|path| is_under(path, &HOMES)) {

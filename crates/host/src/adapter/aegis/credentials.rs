@@ -13,7 +13,7 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Reads a file with two lines: the user name and the password. Blocking.
+    /// Reads a file with two lines: the user name and the password. Blank lines may follow. Blocking.
     pub fn from_file(path: &Path) -> Result<Self, Error> {
         let invalid = |why: String| Error::Credentials {
             path: path.to_owned(),
@@ -22,7 +22,11 @@ impl Credentials {
         let text = crate::storage::files::read_text(path)
             .map_err(|error| invalid(format!("cannot be read: {error}")))?;
         let mut lines = text.lines();
-        match (lines.next(), lines.next(), lines.next()) {
+        match (
+            lines.next(),
+            lines.next(),
+            lines.find(|it| !it.trim().is_empty()),
+        ) {
             (Some(username), Some(password), None) if !username.is_empty() => Ok(Self {
                 username: username.to_owned(),
                 password: password.to_owned(),
@@ -48,12 +52,12 @@ mod tests {
     fn credentials_file_needs_two_lines_and_stays_secret() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("user");
-        std::fs::write(&path, "\u{feff}admin\r\ncorrect horse battery\n").unwrap();
+        std::fs::write(&path, "\u{feff}admin\r\ncorrect horse battery\n\r\n \n").unwrap();
         let credentials = Credentials::from_file(&path).unwrap();
         assert_eq!(credentials.username, "admin");
         assert_eq!(credentials.password, "correct horse battery");
         assert!(!format!("{credentials:?}").contains("horse"));
-        for bad in ["", "admin\n", "a\nb\nc\n", "\npassword\n"] {
+        for bad in ["", "admin\n", "a\nb\nc\n", "a\nb\n\nc", "\npassword\n"] {
             std::fs::write(&path, bad).unwrap();
             let error = Credentials::from_file(&path).unwrap_err().to_string();
             assert!(

@@ -8,11 +8,14 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use super::access::reports_refusal;
 use super::output::{Output, quote};
 use crate::adapter::Error;
 use crate::system::session::{Owner, ResourceLimits, kill_group, set_new_session, spawn};
 
 const OUTPUT_MAX_BYTES: u64 = 1 << 20;
+
+pub type Environment = Vec<(String, String)>;
 
 /// The user and the environment of commands. `Debug` omits the environment, which holds secrets.
 #[derive(Clone, Default)]
@@ -20,7 +23,7 @@ pub struct CommandRunner {
     /// `None` means the daemon's user.
     pub owner: Option<Owner>,
     /// Only `PATH` is inherited from the daemon.
-    pub environment: Vec<(String, String)>,
+    pub environment: Environment,
 }
 
 /// Kills a process group when dropped, so that a cancelled probe leaves no process behind.
@@ -81,6 +84,7 @@ impl CommandRunner {
                 origin,
                 status,
                 quote,
+                is_refusal: reports_refusal(&stderr) || reports_refusal(&stdout),
             },
         })
     }

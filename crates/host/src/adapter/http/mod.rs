@@ -1,15 +1,19 @@
 //! The generic adapter. Each operation calls an endpoint from the host's configuration, which is a
 //! URL or a command. Optional steps without an endpoint are skipped.
 
+mod access;
 mod command;
 mod condition;
 mod diagnosis;
 mod endpoint;
 mod group;
+pub(crate) mod handover;
 mod output;
 mod probe;
 mod responses;
+mod restart_guard;
 mod settings;
+mod setup;
 mod transfer;
 mod transport;
 
@@ -19,18 +23,20 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use aegis_updates_core::base::limits::DATABASE_BACKUP_MAX;
-use aegis_updates_http_client::TlsTrust;
-use reqwest::Client;
 
-pub use self::command::CommandRunner;
+use self::access::Access;
+pub use self::command::{CommandRunner, Environment};
 pub use self::condition::Condition;
 pub(super) use self::condition::is_pointer;
 pub use self::endpoint::Endpoint;
 pub use self::group::MemberPointers;
+pub use self::restart_guard::RestartGuard;
 pub use self::settings::Settings;
+pub use self::setup::MinFollowers;
 use super::aegis::Credentials;
 pub use super::inventory::{Counter, Listing};
-use super::{Error, Flush, request};
+use super::reloaded::Read;
+use super::{Error, Flush};
 use aegis_updates_core::data::reading::{Count, Reading};
 use aegis_updates_core::data::unknown::Unknown;
 
@@ -40,22 +46,26 @@ pub struct Connection {
     /// The database's `host:port`.
     pub address: String,
     pub commands: CommandRunner,
+    /// Reads `environment_file` again before each command.
+    pub read_environment: Option<Read<Environment>>,
     pub timeout: Duration,
     /// The certificate to trust for HTTPS: the database's own or its CA's.
     pub ca_file: Option<PathBuf>,
+    /// Where the content of `ca_file` that last worked is stored.
+    pub ca_copy: Option<PathBuf>,
     /// The name in the certificate, if it differs from the host in the URLs.
     pub tls_name: Option<String>,
     /// Sent with HTTP Basic authentication.
     pub credentials: Option<Credentials>,
+    /// The file from which `credentials` is read again before each request.
+    pub credentials_file: Option<PathBuf>,
 }
 
 #[derive(Debug)]
 pub struct Http {
     settings: Settings,
     connection: Connection,
-    client: Client,
-    /// Set with `tls_name`. It accepts a peer whose certificate names that peer's own host instead.
-    peer_client: Option<Client>,
+    access: Access,
     memory: Mutex<probe::Memory>,
 }
 
@@ -63,20 +73,10 @@ impl Http {
     /// Validates the settings and reads the certificates. Blocking.
     pub fn new(settings: Settings, connection: Connection) -> Result<Self, Error> {
         settings.validate()?;
-        let client_for = |tls_name: Option<&str>| -> Result<Client, Error> {
-            request::client(
-                connection.timeout,
-                tls_trust(&settings, &connection, tls_name)?,
-            )
-        };
-        let tls_name = connection.tls_name.as_deref();
-        let client = client_for(tls_name)?;
-        let peer_client = tls_name.map(|_| client_for(None)).transpose()?;
         Ok(Self {
+            access: Access::open(&settings, &connection)?,
             settings,
             connection,
-            client,
-            peer_client,
             memory: Mutex::default(),
         })
     }
@@ -117,6 +117,7 @@ impl Http {
 
     /// Asks whether the database can be stopped now. `Err` contains the reason that it cannot.
     pub async fn safe_to_stop(&self) -> Result<(), String> {
+        Box::pin(self.check_supported()).await?;
         match &self.settings.safe_to_stop {
             Some(endpoint) => match self.call(endpoint).await {
                 Ok(_) => Ok(()),
@@ -170,33 +171,4 @@ impl Http {
             None => Ok(()),
         }
     }
-}
-
-/// Loads the trusted certificates and the client certificate. Blocking.
-fn tls_trust(
-    settings: &Settings,
-    connection: &Connection,
-    tls_name: Option<&str>,
-) -> Result<TlsTrust, Error> {
-    let Some(ca_file) = &connection.ca_file else {
-        let uses_https = settings
-            .clone()
-            .endpoints_mut()
-            .any(|it| it.url.starts_with("https:"));
-        return match &settings.client_certificate {
-            Some(_) => Err(Error::BadSetting {
-                setting: "client_certificate",
-                why: "needs `database.ca_file` to be set too".to_owned(),
-            }),
-            None if uses_https => Ok(TlsTrust::System),
-            None => Ok(TlsTrust::NoCertificates),
-        };
-    };
-    let trusted = request::trusted_certificates(ca_file, tls_name)?;
-    Ok(TlsTrust::Custom(match &settings.client_certificate {
-        Some(path) => request::load_pem("client_certificate", path, |pem| {
-            trusted.with_client_certificate(pem)
-        })?,
-        None => trusted,
-    }))
 }

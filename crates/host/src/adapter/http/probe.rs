@@ -8,8 +8,9 @@ use aegis_updates_core::fleet::view::Replication;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
-use super::Http;
+use super::access::NamedFiles;
 use super::responses::Responses;
+use super::{Endpoint, Http};
 use crate::adapter::{HealthSample, Peer, Probe};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
@@ -29,6 +30,8 @@ pub(super) struct Memory {
     members: Option<Result<Vec<GroupMember>, String>>,
     alarm: Option<String>,
     group_read: Option<Instant>,
+    /// The files of the health commands when those last worked. Empty after a failure with another cause.
+    working_files: NamedFiles,
 }
 
 impl Memory {
@@ -65,6 +68,7 @@ impl Http {
     pub async fn probe(&self, peers: &[Peer], timeout: Duration) -> Probe {
         let (settings, timeout) = (&self.settings, timeout.min(self.connection.timeout));
         let deadline = Instant::now() + timeout;
+        let files = self.inspect_named_files();
         let previous = self.memory().clone();
         let endpoints = [
             Some(&settings.health),
@@ -85,13 +89,61 @@ impl Http {
             let connected = TcpStream::connect(self.connection.address.as_str());
             has_response = matches!(timeout_at(deadline, connected).await, Ok(Ok(_)));
         }
+        let mut health = responses.health();
+        let refusal = has_response
+            .then(|| self.find_refusal(&responses, files))
+            .flatten()
+            .filter(|_| !health.healthy);
+        if let Some(why) = &refusal {
+            health.detail.clone_from(why);
+        }
+        if health.healthy {
+            self.access.store_trust().await;
+        }
         Probe {
-            is_access_refused: false,
-            health: responses.health(),
+            is_access_refused: refusal.is_some(),
+            health,
             has_response,
             unknown_reason: responses.unknown_reason(),
             replication: self.checks_rejoin().then(|| self.replication(&responses)),
         }
+    }
+
+    /// Returns the endpoints on which the health depends.
+    pub(super) fn health_endpoints(&self) -> impl Iterator<Item = &Endpoint> {
+        [&self.settings.health]
+            .into_iter()
+            .chain(&self.settings.version)
+    }
+
+    fn inspect_named_files(&self) -> NamedFiles {
+        let environment = self.access.environment.latest();
+        let arguments = self.health_endpoints().flat_map(|it| &it.command);
+        let words = arguments.chain(environment.iter().map(|(_, value)| value));
+        NamedFiles::inspect(self.settings.environment_file.as_deref(), words)
+    }
+
+    /// Describes how the daemon's own files failed the probe, if they did. `files` is their state
+    /// before the probe.
+    fn find_refusal(&self, responses: &Responses<'_>, files: NamedFiles) -> Option<String> {
+        if let Some(refusal) = responses.refusal() {
+            return Some(refusal);
+        }
+        let mut memory = self.memory();
+        if !self
+            .health_endpoints()
+            .any(|it| responses.has_command_failed(it))
+        {
+            memory.working_files = files;
+        } else if let Some(path) = memory.working_files.find_changed() {
+            let (failure, path) = (responses.health().detail, path.display());
+            return Some(format!(
+                "{failure}; check {path}, which has changed since the command last worked"
+            ));
+        } else {
+            memory.working_files = NamedFiles::default();
+        }
+        None
     }
 
     async fn refresh_group(&self, previous: &Memory, peers: &[Peer], timeout: Duration) {
@@ -130,6 +182,7 @@ impl Http {
         // A member that is still joining may report a provisional cluster ID.
         let cluster_id = role.cluster_id.filter(|_| caught_up.is_ok());
         let group = Group {
+            handover: None,
             cluster_id: cluster_id.and_then(|id| memory.settle_cluster_id(id)),
             member_id: memory.member_id.clone(),
             leader_for_ms: memory

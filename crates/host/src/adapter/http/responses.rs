@@ -7,6 +7,7 @@ use aegis_updates_core::plans::version;
 use futures_util::future::join_all;
 use serde_json::Value;
 
+use super::access::Access;
 use super::condition::is_true;
 use super::output::Output;
 use super::{Endpoint, Http, Settings};
@@ -14,6 +15,7 @@ use crate::adapter::{Error, HealthSample};
 
 pub(super) struct Responses<'a> {
     settings: &'a Settings,
+    access: &'a Access,
     results: Vec<(&'a Endpoint, Result<Output, Error>)>,
 }
 
@@ -44,6 +46,7 @@ impl Http {
         let results = join_all(calls).await;
         Responses {
             settings: &self.settings,
+            access: &self.access,
             results: distinct.into_iter().zip(results).collect(),
         }
     }
@@ -83,6 +86,31 @@ impl Responses<'_> {
             }
             _ => None,
         })
+    }
+
+    /// Describes the refusal that keeps the health from being read, unless `health` reports a
+    /// failure of its own.
+    pub fn refusal(&self) -> Option<String> {
+        let describe = |endpoint| {
+            let remedy = self.remedy(endpoint)?;
+            Some(self.checked(endpoint).err().unwrap_or(remedy))
+        };
+        let health = &self.settings.health;
+        let has_timed_out = matches!(self.result(health), Some(Err(error)) if error.is_timeout());
+        let version = self.settings.version.as_ref();
+        describe(health).or_else(|| {
+            describe(version.filter(|_| has_timed_out || self.checked(health).is_ok())?)
+        })
+    }
+
+    /// Whether `endpoint` is a command that failed or timed out.
+    pub fn has_command_failed(&self, endpoint: &Endpoint) -> bool {
+        matches!(
+            self.result(endpoint),
+            Some(Err(
+                Error::CommandFailed { .. } | Error::CommandTimedOut { .. }
+            ))
+        )
     }
 
     /// The database is healthy if `health` succeeds and its version can be read.
@@ -131,7 +159,7 @@ impl Responses<'_> {
         let is_leader = match endpoint.check(output) {
             Ok(()) => true,
             Err(Error::ConditionNotMet { .. }) => false,
-            Err(error) => return Err(error.to_string()),
+            Err(error) => return Err(self.explain(endpoint, &error)),
         };
         let read_id = |pointer: Option<&str>| {
             let id = pointer.map(|pointer| output.text_at(pointer));
@@ -157,15 +185,30 @@ impl Responses<'_> {
     /// Returns the output of `endpoint` if it means success.
     pub fn checked(&self, endpoint: &Endpoint) -> Result<&Output, String> {
         let output = self.output(endpoint)?;
-        endpoint.check(output).map_err(|error| error.to_string())?;
+        endpoint
+            .check(output)
+            .map_err(|error| self.explain(endpoint, &error))?;
         Ok(output)
     }
 
     fn output(&self, endpoint: &Endpoint) -> Result<&Output, String> {
         match self.result(endpoint) {
-            Some(result) => result.as_ref().map_err(Error::to_string),
+            Some(result) => result
+                .as_ref()
+                .map_err(|error| self.explain(endpoint, error)),
             None => Err(format!("{endpoint:?} has not been probed yet")),
         }
+    }
+
+    fn explain(&self, endpoint: &Endpoint, error: &Error) -> String {
+        match self.remedy(endpoint) {
+            Some(remedy) => format!("{error}; {remedy}"),
+            None => error.to_string(),
+        }
+    }
+
+    fn remedy(&self, endpoint: &Endpoint) -> Option<String> {
+        self.access.remedy(endpoint, self.result(endpoint)?)
     }
 
     fn result(&self, endpoint: &Endpoint) -> Option<&Result<Output, Error>> {

@@ -7,9 +7,11 @@ use reqwest::Client;
 use reqwest::header::CONTENT_TYPE;
 use tokio::time::Instant;
 
+use super::access::Call;
 use super::output::Output;
-use super::{Endpoint, Http};
+use super::{CommandRunner, Endpoint, Http};
 use crate::adapter::aegis::Credentials;
+use crate::adapter::ca_file::Server;
 use crate::adapter::{Error, request};
 
 impl Http {
@@ -36,6 +38,15 @@ impl Http {
         remote: Option<&str>,
         timeout: Duration,
     ) -> Result<Output, Error> {
+        let deadline = Instant::now() + timeout;
+        let call = Call {
+            endpoint,
+            server: remote.map_or(Server::Local, |_| Server::Peer),
+            is_health: remote.is_none()
+                && self
+                    .health_endpoints()
+                    .any(|it| it.is_same_request(endpoint)),
+        };
         if let Some(program) = endpoint.command.first() {
             let address = remote.unwrap_or(&self.connection.address);
             let origin = format!("`{program}` for {address}");
@@ -44,27 +55,51 @@ impl Http {
                 return Err(Error::CommandNotRun { origin, why });
             }
             let command = endpoint.with_address("", address).command;
-            let runner = &self.connection.commands;
-            return runner.run(origin, program, &command[1..], timeout).await;
+            let (origin, arguments) = (&origin, &command[1..]);
+            let run = |environment| async move {
+                let owner = self.connection.commands.owner.clone();
+                let runner = CommandRunner { owner, environment };
+                runner
+                    .run(origin.clone(), program, arguments, time_until(deadline))
+                    .await
+            };
+            return Box::pin(self.access.environment.run(call, run)).await;
         }
-        let Some(address) = remote else {
-            return self.send(&self.client, endpoint, timeout).await;
-        };
-        let (endpoint, started) = (endpoint.at(address), Instant::now());
-        let result = self.send(&self.client, &endpoint, timeout).await;
-        if let Some(client) = &self.peer_client
+        let endpoint = &remote.map_or_else(|| endpoint.clone(), |address| endpoint.at(address));
+        let call = Call { endpoint, ..call };
+        let tls_name = self.connection.tls_name.as_deref();
+        let result = self.request(call, tls_name, deadline).await;
+        // A peer's certificate may name that peer's own host instead.
+        if remote.is_some()
+            && tls_name.is_some()
             && matches!(&result, Err(Error::NoResponse { source, .. }) if source.is_connect())
         {
-            let remaining = timeout.saturating_sub(started.elapsed());
-            return self.send(client, &endpoint, remaining).await;
+            return self.request(call, None, deadline).await;
         }
         result
     }
 
-    async fn send(
+    /// Sends the request with a client certificate and a login that the database accepts.
+    async fn request(
         &self,
+        call: Call<'_>,
+        tls_name: Option<&str>,
+        deadline: Instant,
+    ) -> Result<Output, Error> {
+        let access = &self.access;
+        let connect = |identity: Option<Vec<u8>>| async move {
+            let client = access.client(call.server, tls_name, identity.as_deref())?;
+            let send = |login| Self::send(&client, call.endpoint, login, time_until(deadline));
+            access.credentials.run(call, send).await
+        };
+        let result = Box::pin(access.identity.run(call, connect)).await;
+        result.inspect_err(|error| access.reload_system_trust(error))
+    }
+
+    async fn send(
         client: &Client,
         endpoint: &Endpoint,
+        login: Option<Credentials>,
         timeout: Duration,
     ) -> Result<Output, Error> {
         let mut request = client.request(endpoint.method()?, &endpoint.url);
@@ -76,7 +111,7 @@ impl Http {
                 .split_once('?')
                 .map(|(_, query)| query.to_owned()),
         );
-        if let Some(Credentials { username, password }) = &self.connection.credentials {
+        if let Some(Credentials { username, password }) = &login {
             request = request.basic_auth(username, Some(password));
             secrets.push(password.clone());
         }
@@ -90,4 +125,8 @@ impl Http {
         let status = Some(response.status.as_u16());
         Ok(Output::new(response.url, status, &response.body, secrets))
     }
+}
+
+fn time_until(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now())
 }
