@@ -16,6 +16,7 @@ use super::memory::{Host, Memory};
 use super::part::SwapPart;
 use super::{data_checks, data_loss, isolation, permits, probes, reports, restore, revert, work};
 use crate::base::duration::Millis;
+use crate::base::limits::HEALTH_AGE_MAX;
 use crate::fleet::observation::{Notice, Report};
 use crate::plans::progress::Step;
 
@@ -110,6 +111,10 @@ impl StepContext<'_> {
             Input::DataLost(lost) => reports::report(self, Report::Noticed(Notice::DataLost(lost))),
             Input::Balancers(acknowledgement) => self.memory.balancers = acknowledgement,
             Input::Contact { at_ms } => {
+                let last_ms = self.memory.contact_ms.unwrap_or(at_ms);
+                if at_ms.saturating_sub(last_ms) > HEALTH_AGE_MAX.0 {
+                    self.memory.reconnected_ms = Some(at_ms);
+                }
                 self.memory.contact_ms = self.memory.contact_ms.max(Some(at_ms));
             }
         }

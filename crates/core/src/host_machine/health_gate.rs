@@ -5,7 +5,7 @@ use super::context::{Flow, StepContext};
 use super::input::HealthProbe;
 use super::ledger::{Phase, Work};
 use super::part::RejoinPart;
-use super::{probes, work};
+use super::work;
 use crate::base::duration::Millis;
 use crate::base::failure::Class;
 use crate::base::limits::{HEALTH_AGE_MAX, RECONNECT_GRACE};
@@ -120,8 +120,16 @@ pub(super) fn outside_cause(context: &StepContext, probe: &HealthProbe) -> Optio
     } else if spread.is_cluster_wide(is_caught_up) || awaits_others {
         Some("most other nodes are unhealthy too")
     } else {
-        (replication.is_some() && probes::is_isolated(context))
-            .then_some("the host cannot reach the others")
+        (replication.is_some() && was_cut_off(context))
+            .then_some("the host lost contact with the others")
     };
     cause.filter(|_| is_running)
+}
+
+/// Whether the host has no contact with the cluster, or has only just regained it. After a
+/// partition, a member can take longer than its daemon to reach its peers again.
+fn was_cut_off(context: &StepContext) -> bool {
+    let age = |at_ms: Option<u64>| at_ms.map(|at_ms| context.elapsed(at_ms));
+    age(context.memory.contact_ms).is_some_and(|age| age > HEALTH_AGE_MAX.0)
+        || age(context.memory.reconnected_ms).is_some_and(|age| age <= RECONNECT_GRACE.0)
 }

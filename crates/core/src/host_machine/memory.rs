@@ -95,6 +95,8 @@ pub struct Memory {
     pub restore_retry_at_ms: u64,
     /// When the cluster was last known to commit.
     pub contact_ms: Option<u64>,
+    /// When that contact last resumed after a gap.
+    pub reconnected_ms: Option<u64>,
     /// What the load balancers have acknowledged, as last received.
     pub balancers: Option<Acknowledgement>,
 }

@@ -121,3 +121,19 @@ fn only_a_new_acknowledgement_of_the_current_readiness_ends_a_wait() {
         assert_eq!(harness.entered_steps().last(), Some(&next));
     }
 }
+
+#[test]
+fn failure_just_after_a_partition_does_not_blame_the_release() {
+    for (since_ms, expected) in [(0, Class::RejoinFailed), (16_000, Class::HealthGateFailed)] {
+        let mut harness = lagging_after_restart();
+        harness.applied.intent.as_mut().unwrap().deadlines.rejoin = Millis::seconds(50);
+        harness.contact = false;
+        harness.run_for(5_000);
+        harness.contact = true;
+        harness.run_for(since_ms);
+        harness.unhealthy.insert(new().digest);
+        assert!(
+            matches!(harness.finish(), IntentResult::Failed { class, .. } if class == expected)
+        );
+    }
+}
