@@ -19,7 +19,7 @@ const BLOCK_ENDS: &str = "-----END ";
 
 impl Credentials {
     /// Returns the fingerprint of the trusted CA that signed this member's certificate, if there is
-    /// one.
+    /// one. If several have the same name and key, returns the first.
     pub fn issuer(&self) -> Option<[u8; 32]> {
         // Verify as of the certificate's last valid moment, so that the current time does not
         // matter.
@@ -28,6 +28,19 @@ impl Credentials {
         let is_issuer =
             |authority: &&String| is_signed_by(&self.certificate_pem, authority, expires_at);
         fingerprint(authorities.iter().find(is_issuer)?).ok()
+    }
+
+    /// Replaces this member's certificate with one that the trusted CA `issuer` signed.
+    ///
+    /// A CA that was renewed with the same name and key verifies the same certificates as its
+    /// predecessor. Only their order shows which is the issuer, so the issuer moves to the front.
+    pub fn replace_certificate(&mut self, certificate_pem: String, issuer: [u8; 32]) {
+        self.certificate_pem = certificate_pem;
+        if self.issuer() != Some(issuer) {
+            let mut authorities = pem_blocks(&self.authority_pem);
+            authorities.sort_by_key(|pem| fingerprint(pem) != Ok(issuer));
+            self.authority_pem = authorities.concat();
+        }
     }
 
     pub fn trusts(&self, authority: &Authority) -> bool {

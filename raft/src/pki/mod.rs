@@ -9,6 +9,7 @@
 mod chain;
 mod files;
 mod identity;
+mod signing;
 #[cfg(test)]
 mod tests;
 
@@ -19,8 +20,7 @@ use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType,
-    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
-    SigningKey,
+    ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SigningKey,
 };
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer};
@@ -100,8 +100,10 @@ impl Authority {
     /// Imports an existing CA, whose key every voter will then hold. Fails unless a test
     /// certificate issued by it verifies at `now`.
     pub fn import(certificate_pem: &str, key_pem: &str, now: SystemTime) -> Result<Self, Error> {
-        let key = KeyPair::from_pem(key_pem).map_err(failed("parse the CA key"))?;
-        let blocks = chain::pem_blocks(certificate_pem);
+        let key = signing::parse_key(key_pem)?;
+        // One file may hold both the certificate and the key.
+        let mut blocks = chain::pem_blocks(certificate_pem);
+        blocks.retain(|block| block.starts_with("-----BEGIN CERTIFICATE-----"));
         let [certificate_pem] = blocks.as_slice() else {
             let block_count = blocks.len();
             return Err(Error(format!(
@@ -183,10 +185,6 @@ impl Authority {
     ) -> Result<String, Error> {
         let request = CertificateSigningRequestParams::from_pem(csr_pem)
             .map_err(failed("parse the signing request"))?;
-        let key = KeyPair::from_pem(&self.key_pem).map_err(failed("parse the CA key"))?;
-        let issuer = Issuer::from_ca_cert_pem(&self.certificate_pem, key)
-            .map_err(failed("parse the CA certificate"))?;
-
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![
@@ -199,10 +197,7 @@ impl Authority {
         params.not_before = since.min(now - CLOCK_SKEW_ALLOWANCE).into();
         params.not_after = until.into();
         params.use_authority_key_identifier_extension = true;
-        let certificate = params
-            .signed_by(&request.public_key, &issuer)
-            .map_err(failed("sign the certificate"))?;
-        Ok(certificate.pem())
+        signing::sign(&params, &request.public_key, self)
     }
 
     /// Loads the CAs whose keys this host holds. A voter has one, or two during a CA rotation.

@@ -273,7 +273,8 @@ impl MemberService {
             if !pki::is_signed_by(&issued, certificate_pem, self.wall_time()) {
                 return Err("the issued certificate is not valid for the new CA".to_owned());
             }
-            keys.credentials.certificate_pem = issued;
+            keys.credentials
+                .replace_certificate(issued, *step.ca_digest.as_bytes());
         }
         if step.phase == Phase::DropOld {
             let new = keys.credentials.trusted(*step.ca_digest.as_bytes());
