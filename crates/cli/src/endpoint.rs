@@ -111,12 +111,12 @@ pub(crate) fn endpoint(text: &str) -> Result<Endpoint, Failure> {
 /// Reads a token from a file, or from stdin if `path` is `-`.
 pub fn read_secret(path: &Path) -> Result<String, String> {
     let text = if path == Path::new("-") {
-        std::io::read_to_string(std::io::stdin())
+        files::read_text_from(std::io::stdin())
     } else {
-        std::fs::read_to_string(path)
+        files::read_text(path)
     };
     let text = text.map_err(|error| format!("failed to read {}: {error}", path.display()))?;
-    Ok(files::strip_bom(&text).trim().to_owned())
+    Ok(text.trim().to_owned())
 }
 
 pub(crate) fn context_path() -> Option<PathBuf> {

@@ -2,7 +2,9 @@
 //! case is a shell script that uses the CLI and `curl` against a running cluster.
 
 mod access;
+mod authorities;
 mod automation;
+mod limits;
 mod output;
 mod releases;
 

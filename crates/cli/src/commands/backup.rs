@@ -6,7 +6,7 @@
 //! plans, into a new cluster.
 
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, IsTerminal as _};
+use std::io::{self, IsTerminal as _, Read, Write as _};
 use std::path::{Path, PathBuf};
 
 use aegis_updates_api::records::{Records, Restore};
@@ -17,7 +17,7 @@ use clap::Subcommand;
 use tempfile::NamedTempFile;
 
 use super::journal_export::{BackupHeader, verify_export};
-use super::{journal, snapshot};
+use super::{export_lines, journal, snapshot};
 use crate::Session;
 use crate::exit::{Exit, Failure, report_write_error};
 use crate::output::term::note;
@@ -46,13 +46,6 @@ pub enum ArchiveVerb {
 pub async fn run(session: &Session, verb: ArchiveVerb) -> Result<Exit, Failure> {
     match verb {
         ArchiveVerb::Backup => return backup(session).await,
-        ArchiveVerb::Restore { file } if file == Path::new("-") => {
-            // Verification reads the backup more than once, so copy stdin to a file.
-            let read_error = |error| Failure::usage(format!("failed to read stdin: {error}"));
-            let mut copy = NamedTempFile::new().map_err(read_error)?;
-            io::copy(&mut io::stdin(), &mut copy).map_err(read_error)?;
-            restore(session, copy.path()).await?;
-        }
         ArchiveVerb::Restore { file } => restore(session, &file).await?,
     }
     Ok(Exit::Reached)
@@ -134,19 +127,36 @@ async fn restore(session: &Session, file: &Path) -> Result<(), Failure> {
 /// Reads the state from a backup. Fails unless the journal is intact and contains a state snapshot
 /// with the state's digest.
 fn read_backup(file: &Path) -> Result<Records, Failure> {
-    let invalid = |reason: String| Failure::usage(format!("{}: {reason}", file.display()));
-    let opened = File::open(file).map_err(|error| invalid(error.to_string()))?;
-    let first_line = BufReader::new(opened).lines().next();
-    let first_line = first_line
-        .transpose()
-        .map_err(|error| invalid(error.to_string()))?;
+    let is_stdin = file == Path::new("-");
+    let name = if is_stdin { Path::new("stdin") } else { file };
+    let invalid = |reason: String| Failure::usage(format!("{}: {reason}", name.display()));
+    let io_error = |error: io::Error| invalid(error.to_string());
+    let source: Box<dyn Read> = if is_stdin {
+        Box::new(io::stdin())
+    } else {
+        Box::new(File::open(file).map_err(io_error)?)
+    };
+    let mut lines = export_lines::read(source);
+    let first_line = lines.next().transpose().map_err(io_error)?;
     let first_line = first_line.unwrap_or_default();
-    format::check(first_line.as_bytes())
-        .map_err(|version_error| invalid(version_error.to_string()))?;
-    let header = serde_json::from_str(&first_line);
+    format::check(&first_line).map_err(|version_error| invalid(version_error.to_string()))?;
+    let header = serde_json::from_slice(&first_line);
     let BackupHeader { backup } =
         header.map_err(|_| invalid("not a complete backup, or still encrypted".to_owned()))?;
     let digest = backup.digest();
+    // Verification reads the backup more than once, so copy a pipe to a file.
+    let mut copy;
+    let file = if is_stdin || !file.is_file() {
+        let copy_error = |error| invalid(format!("failed to write a temporary copy: {error}"));
+        copy = NamedTempFile::new().map_err(copy_error)?;
+        for line in std::iter::once(Ok(first_line)).chain(lines) {
+            copy.write_all(&line.map_err(io_error)?)
+                .map_err(copy_error)?;
+        }
+        copy.path()
+    } else {
+        file
+    };
     // `&[]`: there are no chain hashes to search for. The outer error is a read failure, and the
     // inner one a failed verification.
     let export = verify_export(file, &[])?

@@ -7,7 +7,6 @@
 //! cannot be detected.
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 
 use aegis_updates_api::journal::{JournalCursor, JournalVerification, Record};
@@ -21,6 +20,7 @@ use aegis_updates_core::snapshots::statement;
 use aegis_updates_core::state_machine::state::JournalHead;
 use serde::{Deserialize, Serialize};
 
+use super::export_lines::{self, is_header};
 use crate::args::Format;
 use crate::exit::{Exit, Failure};
 use crate::output::term::{data, note};
@@ -148,15 +148,12 @@ fn initial_chain(path: &Path, first: &Record) -> Result<Option<Digest>, Failure>
 fn read_records(path: &Path) -> Result<impl Iterator<Item = Result<Record, Failure>>, Failure> {
     let read_error = |reason: String| Failure::usage(format!("{}: {reason}", path.display()));
     let file = File::open(path).map_err(|error| read_error(error.to_string()))?;
-    let lines = (1_u64..).zip(BufReader::new(file).lines());
-    // Skip the header line of a backup.
-    let is_header = |line: &str| line.starts_with("{\"backup\"");
+    let lines = (1_u64..).zip(export_lines::read(file));
     let records = lines.filter(move |(_, line)| !line.as_deref().is_ok_and(is_header));
     Ok(records.map(move |(number, line)| {
         let line = line.map_err(|error| read_error(error.to_string()))?;
-        format::check(line.as_bytes())
-            .map_err(|version_error| read_error(version_error.to_string()))?;
-        let record = serde_json::from_str(&line);
+        format::check(&line).map_err(|version_error| read_error(version_error.to_string()))?;
+        let record = serde_json::from_slice(line.trim_ascii_end());
         record.map_err(|error| {
             read_error(format!("invalid journal record on line {number}: {error}"))
         })

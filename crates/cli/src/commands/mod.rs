@@ -10,6 +10,7 @@ pub(crate) mod compat;
 pub(crate) mod context;
 pub(crate) mod drain;
 pub(crate) mod edit;
+mod export_lines;
 mod findings;
 pub(crate) mod hold;
 pub(crate) mod journal;

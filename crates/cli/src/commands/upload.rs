@@ -61,6 +61,10 @@ async fn send(
     version: &str,
     query: &UploadQuery,
 ) -> Result<UploadedRelease, Failure> {
+    // The member would close the connection on an overlong URL, without an explanation.
+    if let Err(error @ version::ParseError::TooLong) = version::parse_requested(version) {
+        return Err(Failure::usage(error.to_string()));
+    }
     // In a repository directory, select the release's file by its signed digest.
     let signed_digest = signed_digest(session, &file, version).await?;
     let file = if file.is_dir() {

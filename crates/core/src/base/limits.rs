@@ -113,6 +113,8 @@ pub const REASON_LENGTH_MAX: usize = 1_000;
 /// A release repository's metadata must fit in one log entry. This is enough for a thousand
 /// releases.
 pub const METADATA_SIZE_MAX: usize = 512 << 10;
+/// The length of a version that is requested, or that a database reports.
+pub const VERSION_LENGTH_MAX: usize = 255;
 pub const URL_LENGTH_MAX: usize = 2_048;
 pub const TOKEN_TTL: Millis = Millis::seconds(90 * 86_400);
 pub const JOIN_TOKEN_TTL: Millis = Millis::seconds(3_600);

@@ -5,9 +5,25 @@ use std::cmp::Ordering;
 
 use semver::Version;
 
+use crate::base::limits::VERSION_LENGTH_MAX;
+
+/// Why a requested version is invalid.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ParseError {
+    #[error("the version exceeds the limit of {VERSION_LENGTH_MAX} characters")]
+    TooLong,
+    #[error(transparent)]
+    Syntax(#[from] semver::Error),
+}
+
 /// Parses a version from a request: strict semver with an optional `v` prefix.
-pub fn parse_requested(text: &str) -> Result<Version, semver::Error> {
-    Version::parse(strip_v_prefix(text))
+pub fn parse_requested(text: &str) -> Result<Version, ParseError> {
+    let text = strip_v_prefix(text);
+    if text.len() > VERSION_LENGTH_MAX {
+        return Err(ParseError::TooLong);
+    }
+    Ok(Version::parse(text)?)
 }
 
 /// Returns whether two version strings name the same version. If either cannot be parsed, they are
@@ -56,16 +72,17 @@ pub fn select<T>(
 }
 
 /// Finds the version in what a database reports, such as `1.7.0 (abc123)` or `release-1.7.0`.
-/// Returns the whole text if it contains none.
+/// Returns the whole text if it contains none. The result is truncated to `VERSION_LENGTH_MAX`.
 ///
 /// Hosts call this before they report a version. The comparisons above must not, because members
 /// of different releases apply the same log and have to agree.
 pub fn find_in(text: &str) -> &str {
-    if parse_reported(text).is_some() {
+    if text.len() <= VERSION_LENGTH_MAX && parse_reported(text).is_some() {
         return text;
     }
     let is_separator = |c: char| !(c.is_ascii_alphanumeric() || ".-+".contains(c));
     let candidates = text.split(is_separator).filter_map(|word| {
+        let word = truncate(strip_v_prefix(word));
         let starts = word.match_indices('-').map(|(index, _)| index + 1);
         let mut suffixes = [0]
             .into_iter()
@@ -78,7 +95,13 @@ pub fn find_in(text: &str) -> &str {
     });
     // Prefer `1.7.0` to a shorter number before it, such as a protocol version.
     let best = candidates.min_by_key(|found| found.matches('.').count() < 2);
-    best.unwrap_or(text)
+    best.unwrap_or_else(|| truncate(text))
+}
+
+/// Returns the first `VERSION_LENGTH_MAX` characters of a reported version.
+pub fn truncate(text: &str) -> &str {
+    let end = text.char_indices().nth(VERSION_LENGTH_MAX);
+    end.and_then(|(end, _)| text.get(..end)).unwrap_or(text)
 }
 
 fn strip_v_prefix(text: &str) -> &str {
@@ -104,6 +127,15 @@ pub fn parse_reported(text: &str) -> Option<Version> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_reported_version_is_truncated() {
+        for (start, filler) in [("1.0.0-", "a"), ("v1.0.0+", "a"), ("", "-"), ("", "é")] {
+            let reported = format!("{start}{}", filler.repeat(70_000));
+            assert_eq!(find_in(&reported).chars().count(), VERSION_LENGTH_MAX);
+        }
+        assert_eq!(find_in(&format!("{} 1.2.3", "a".repeat(999))), "1.2.3");
+    }
 
     #[test]
     fn version_with_v_or_build_metadata_is_the_same_version() {

@@ -3,12 +3,15 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_fail_point::fail_point;
+
+/// The size limit of a text file that an operator provides. A system's CA bundle is below 1 MiB.
+const TEXT_SIZE_MAX: u64 = 16 << 20;
 
 /// An I/O error with its operation and path. The message does not include `source`.
 #[derive(Debug, thiserror::Error)]
@@ -121,7 +124,22 @@ pub fn entries(directory: &Path) -> Result<Vec<PathBuf>, Error> {
 
 /// Reads a text file that an operator provides, without the byte order mark that some editors add.
 pub fn read_text(path: &Path) -> io::Result<String> {
-    fs::read_to_string(path).map(|text| strip_bom(&text).to_owned())
+    read_text_from(File::open(path)?)
+}
+
+/// Like `read_text`, for a stream such as stdin.
+pub fn read_text_from(source: impl Read) -> io::Result<String> {
+    let text = io::read_to_string(read_limited(source)?.as_slice())?;
+    Ok(strip_bom(&text).to_owned())
+}
+
+fn read_limited(source: impl Read) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if source.take(TEXT_SIZE_MAX + 1).read_to_end(&mut bytes)? as u64 > TEXT_SIZE_MAX {
+        let why = format!("the file exceeds the limit of {} MiB", TEXT_SIZE_MAX >> 20);
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
+    }
+    Ok(bytes)
 }
 
 /// Removes a leading byte order mark.
@@ -132,7 +150,8 @@ pub fn strip_bom(text: &str) -> &str {
 /// Like `read_text`, for a PEM file, whose comments need not be UTF-8. Concatenated files can have
 /// a byte order mark before each block.
 pub fn read_pem(path: &Path) -> io::Result<String> {
-    fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).replace('\u{feff}', ""))
+    read_limited(File::open(path)?)
+        .map(|bytes| String::from_utf8_lossy(&bytes).replace('\u{feff}', ""))
 }
 
 /// Reads a file, or returns `None` if it does not exist.

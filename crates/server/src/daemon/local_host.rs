@@ -192,7 +192,6 @@ impl LocalHost for DaemonHost {
     ) -> BoxFuture<'_, Result<Digest, String>> {
         Box::pin(async move {
             if !self.shares_releases() {
-                upload.discard_body().await;
                 return Err(
                     "this host does not share releases with its peers (origins.shares is false); upload to another host"
                         .to_owned(),

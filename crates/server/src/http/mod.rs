@@ -22,6 +22,7 @@ pub mod transport;
 pub mod call;
 pub mod error;
 pub mod error_kind;
+mod field_length;
 pub(crate) mod parameters;
 pub mod rejection_status;
 pub mod route;

@@ -19,6 +19,7 @@ use utoipa::openapi::{Ref, RefOr, Schema};
 use super::call::{Call, HandlerResult, json, malformed_body};
 use super::error::Problem;
 use super::error_kind::Kind;
+use super::field_length;
 use super::parameters::{Parameter, READ};
 use super::state::{BODY_MAX, BODY_TIMEOUT};
 
@@ -248,6 +249,7 @@ impl<T: DeserializeOwned + ToSchema + Send + 'static> RequestBody for T {
         if bytes.trim_ascii().starts_with(b"[") && bytes.trim_ascii() != b"[]" {
             return Err(Kind::MalformedBody.problem("the request body must be a JSON object"));
         }
+        field_length::check(bytes)?;
         serde_json::from_slice(bytes).map_err(|error| malformed_body(&error))
     }
 }

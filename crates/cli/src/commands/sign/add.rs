@@ -19,6 +19,7 @@ use aegis_updates_core::releases::platform;
 use aegis_updates_core::releases::provenance::Provenance;
 use aegis_updates_host::binary::archive;
 use aegis_updates_host::binary::archive::SelectionError;
+use aegis_updates_host::binary::fetch::source::RELEASE_MAX;
 use aegis_updates_host::trust::editor::LocalRepository;
 use aegis_updates_host::trust::keys::digest;
 use clap::Args;
@@ -117,6 +118,12 @@ fn parse_absolute_time(text: &str) -> Result<String, String> {
 pub fn check_binary_or_archive(file: &Path) -> Result<(), String> {
     let read_error = |error| format!("failed to read {}: {error}", file.display());
     let opened = File::open(file).map_err(read_error)?;
+    if opened.metadata().map_err(read_error)?.len() > RELEASE_MAX {
+        let file = file.display();
+        return Err(format!(
+            "{file} exceeds the maximum release size of {RELEASE_MAX} bytes"
+        ));
+    }
     let mut magic = [0; ELF_MAGIC.len()];
     let bytes_read = opened.read_at(&mut magic, 0).map_err(read_error)?;
     if magic[..bytes_read] == ELF_MAGIC || archive::is_archive(&opened) {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use aegis_updates_api::summary::NodeState;
 use aegis_updates_core::base::duration::format_duration;
+use aegis_updates_core::plans::version::truncate;
 
 /// Up to this many nodes are listed individually, which fits on one screen with the headline.
 const MAX_UNGROUPED_NODES: usize = 15;
@@ -67,8 +68,9 @@ fn row(node: &NodeState) -> [String; 3] {
     ]
 }
 
+/// An older daemon reports a version of any length, and `format!` panics on a width above 65,535.
 fn version(node: &NodeState) -> String {
-    node.version.clone().unwrap_or_else(|| "-".to_owned())
+    node.version.as_deref().map_or("-", truncate).to_owned()
 }
 
 #[test]
@@ -94,4 +96,21 @@ fn large_cluster_lists_exceptions_first() {
         "  599 nodes  1.0.0  serving",
     ];
     assert_eq!(lines(&(0..1_000).map(node).collect::<Vec<_>>()), expected);
+}
+
+#[test]
+fn long_version_is_truncated() {
+    let node = NodeState {
+        node: "db1".parse().unwrap(),
+        version: Some("1".repeat(900_000)),
+        doing: "serving".to_owned(),
+        in_balancer: None,
+        marked_down: false,
+        for_ms: None,
+        left_ms: None,
+    };
+    assert_eq!(
+        lines(&[node]),
+        [format!("  db1  {}  serving", "1".repeat(255))]
+    );
 }

@@ -7,8 +7,9 @@ use std::time::Duration;
 use aegis_updates_core::base::digest::Digest;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
-use futures_util::stream::BoxStream;
+use futures_util::stream::{self, BoxStream};
 use hyper::body::Bytes;
+use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -32,32 +33,43 @@ impl Upload {
     pub fn new(size: u64, bytes: BoxStream<'static, Result<Bytes, String>>) -> Self {
         Self {
             size,
-            bytes: Mutex::new(bytes),
+            bytes: Mutex::new(bytes.fuse().boxed()),
         }
     }
 
     /// Stores the upload in `directory` under its digest, if that digest is `expected`.
     pub async fn store(self, directory: &Path, expected: &Digest) -> Result<PathBuf, Error> {
+        let limits = Limits::default();
+        if self.size > limits.size_max {
+            return Err(Error::TooLarge {
+                url: SOURCE_NAME.to_owned(),
+                size_max: limits.size_max,
+            });
+        }
         // Require twice the size and two inodes, because installing the binary later makes a second
         // copy.
-        let needed = self.size.saturating_mul(2);
-        let stored = match require_space(directory, needed, 2) {
-            Ok(()) => download_from(&self, directory, expected, &Limits::default()).await,
-            Err(error) => Err(error),
-        };
-        self.discard_body().await;
-        stored.map(|stored| stored.path)
+        require_space(directory, self.size.saturating_mul(2), 2)?;
+        let stored = download_from(&self, directory, expected, &limits).await?;
+        // The body is unread if the file was already stored.
+        discard(&mut *self.bytes.lock().await).await;
+        Ok(stored.path)
     }
+}
 
-    /// Reads and discards the rest of the body. A client that is still sending would not receive
-    /// the response.
-    pub async fn discard_body(&self) {
-        let rest = async {
-            let mut bytes = self.bytes.lock().await;
-            while let Some(Ok(_)) = bytes.next().await {}
-        };
-        let _ = timeout(DISCARD_TIMEOUT, rest).await;
+/// Discards the rest of the body in the background, so that a refusal is sent immediately. If the
+/// connection were closed instead, a client that is still sending could miss the response.
+impl Drop for Upload {
+    fn drop(&mut self) {
+        let mut rest = std::mem::replace(self.bytes.get_mut(), stream::empty().boxed());
+        if let Ok(runtime) = Handle::try_current() {
+            runtime.spawn(async move { discard(&mut rest).await });
+        }
     }
+}
+
+async fn discard(bytes: &mut BoxStream<'static, Result<Bytes, String>>) {
+    let rest = async { while let Some(Ok(_)) = bytes.next().await {} };
+    let _ = timeout(DISCARD_TIMEOUT, rest).await;
 }
 
 impl ArtifactSource for Upload {
@@ -71,7 +83,6 @@ impl ArtifactSource for Upload {
 
     fn send<'a>(&'a self, transfer: &'a mut Transfer) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            transfer.check_size(Some(self.size))?;
             let mut bytes = self.bytes.lock().await;
             while let Some(chunk) = transfer.with_min_rate(bytes.next()).await? {
                 let chunk = chunk.map_err(|why| Error::Origin {

@@ -64,17 +64,12 @@ async fn upload_artifact(call: Call, UploadBody(upload): UploadBody) -> Result<A
     let sha256 = digest(&call)?;
     let core = &call.api.core;
     let binary_url = upload_url(&core.identity().node);
-    // Validate before storing anything. On failure, drain the body so that the client gets the
-    // error.
-    let allowed = check_url(&call.read().await?.state, &binary_url).map_err(Problem::from);
-    let version = call.query.text("version").map(release_version).transpose();
-    let version = match allowed.and(version) {
-        Ok(version) => version,
-        Err(problem) => {
-            upload.discard_body().await;
-            return Err(problem);
-        }
-    };
+    check_url(&call.read().await?.state, &binary_url)?;
+    let version = call
+        .query
+        .text("version")
+        .map(release_version)
+        .transpose()?;
     let stored = core.store_artifact(sha256, upload).await;
     let binary_digest = stored.map_err(|why| Kind::ArtifactRefused.problem(why))?;
     if let Some(version) = version {

@@ -401,7 +401,7 @@ async fn release_from_url(
 pub(crate) fn release_version(text: &str) -> Result<Version, Problem> {
     version::parse_requested(text).map_err(|error| {
         let text = truncate_input(text);
-        Kind::MalformedVersion.problem(format!("`{text}` is not a semantic version: {error}"))
+        Kind::MalformedVersion.problem(format!("`{text}` is not a valid semantic version: {error}"))
     })
 }
 

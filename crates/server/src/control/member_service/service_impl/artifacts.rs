@@ -34,7 +34,6 @@ impl ArtifactService for MemberService {
             return self.local_host.store_artifact(sha256, upload);
         }
         Box::pin(async move {
-            upload.discard_body().await;
             Err("the sharing policy is off, so no other member could fetch an upload; roll from a URL, or have an administrator run `aegis-updates policy sharing on`".to_owned())
         })
     }

@@ -1,0 +1,42 @@
+//! Limits the length of each string in a JSON request body.
+//!
+//! Strings from requests are replicated, journaled and printed. Most have a stricter limit of their
+//! own, and this one covers the rest. It is not part of `apply`, because older members would skip
+//! it and diverge.
+
+use serde_json::{Map, Value};
+
+use super::call::truncate_input;
+use super::error::Problem;
+use super::error_kind::Kind;
+use super::state::BODY_MAX;
+
+const STRING_SIZE_MAX: usize = 8_192;
+/// The top-level fields that hold files or cached values.
+const EXEMPT_FIELDS: [&str; 5] = ["ca", "files", "root", "rows", "value"];
+
+/// Rejects a body with an overlong string. Malformed JSON passes, so that its parser can report it.
+pub(super) fn check(body: &[u8]) -> Result<(), Problem> {
+    // Only a cluster-state backup exceeds `BODY_MAX`, and it is too large to parse twice.
+    if !(STRING_SIZE_MAX..=BODY_MAX).contains(&body.len()) {
+        return Ok(());
+    }
+    let fields: Map<String, Value> = serde_json::from_slice(body).unwrap_or_default();
+    for (name, value) in &fields {
+        if !EXEMPT_FIELDS.contains(&name.as_str()) && has_long_string(value) {
+            let name = truncate_input(name);
+            let why = format!("a value of `{name}` exceeds the limit of {STRING_SIZE_MAX} bytes");
+            return Err(Kind::MalformedBody.problem(why).help("use a shorter value"));
+        }
+    }
+    Ok(())
+}
+
+fn has_long_string(value: &Value) -> bool {
+    match value {
+        Value::String(text) => text.len() > STRING_SIZE_MAX,
+        Value::Array(items) => items.iter().any(has_long_string),
+        Value::Object(fields) => fields.values().any(has_long_string),
+        Value::Null | Value::Bool(_) | Value::Number(_) => false,
+    }
+}
