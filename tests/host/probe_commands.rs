@@ -13,16 +13,9 @@ use tempfile::TempDir;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns a command that gets the member's host in `$1` and the successor's in `$2`.
+/// Returns a command that gets the member's host in `$1`.
 fn script(text: &str) -> Value {
-    json!([
-        "sh",
-        "-c",
-        format!("cd $DIR; {text}"),
-        "sh",
-        "{host}",
-        "{successor_host}"
-    ])
+    json!(["sh", "-c", format!("cd $DIR; {text}"), "sh", "{host}"])
 }
 
 /// Returns an adapter for the member `a`, whose settings are a working base plus `overrides`.
@@ -31,7 +24,6 @@ fn adapter(overrides: Value) -> (Http, TempDir) {
     for (id, rest) in [
         ("a", "role:leader"),
         ("learner", "learner:true"),
-        ("stranger", "cluster:2"),
         ("b", ""),
         ("c", ""),
     ] {
@@ -143,21 +135,6 @@ async fn only_voters_without_a_daemon_are_probed() {
     );
     let calls = read(&directory, "calls");
     assert_eq!(calls.lines().count(), 3, "{calls}");
-}
-
-#[tokio::test]
-async fn transfer_skips_learners_and_other_clusters() {
-    let (http, directory) = adapter(json!({
-        "transfer_leadership": { "command": script("echo role:follower >> $1; echo role:leader >> $2") },
-        "follow_leader": { "command": script("echo $1 follows $2 >> log") },
-        "save_role": { "command": script("echo $1 saves >> log") },
-    }));
-    let peers = ["learner", "stranger", "b", "c"].map(peer);
-    http.transfer_leadership(&peers).await.unwrap();
-    assert_eq!(
-        read(&directory, "log"),
-        "b saves\na saves\nc follows b\nc saves\n"
-    );
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::decision::{attention, gates, handoff, order};
+use aegis_updates_core::decision::{attention, gates, handoff, handover, order};
 use aegis_updates_core::fleet::node::Node;
 use aegis_updates_core::fleet::view::{ClusterView, Liveness};
 use aegis_updates_core::plans::origins;
@@ -59,6 +59,11 @@ pub fn predict(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
         .and_then(|plan| handoff::target(state, view, plan));
     let waves = waves(spec, strategy, view, &nodes);
     let nodes_to_update = waves.iter().flatten().filter(|node| !node.already_there);
+    cautions.extend(
+        nodes_to_update
+            .clone()
+            .filter_map(|it| handover::announcement(view, &it.node, strategy.hard_fork)),
+    );
     Preview {
         handoff_to: target
             .and_then(|member| state.node_of_member(member))

@@ -14,8 +14,8 @@ use std::collections::BTreeSet;
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::base::limits::STUCK_AFTER;
-use aegis_updates_core::decision::wait_reasons;
 use aegis_updates_core::decision::wait_reasons::{Wait, WaitKind};
+use aegis_updates_core::decision::{handover, wait_reasons};
 use aegis_updates_core::journal::messages::detail_suffix;
 use aegis_updates_core::journal::record::actor_name;
 use aegis_updates_core::plans::plan::{Plan, Scope, Status};
@@ -239,12 +239,14 @@ fn verdict(state: &State, inputs: &SummaryInputs) -> Verdict {
     }
 }
 
-/// Returns the wait of a healthy node that is not in rotation yet, or whose loss is not recorded yet.
+/// Returns the wait of a healthy node that is not in rotation yet, does not lead again yet, or whose
+/// loss is not recorded yet.
 fn settling_node(inputs: &SummaryInputs) -> Option<&Wait> {
     inputs.waits.iter().find(|wait| {
         [
             wait_reasons::OUT_OF_ROTATION,
             wait_reasons::DATA_LOSS_PENDING,
+            handover::HAND_BACK_CODE,
         ]
         .contains(&wait.code.as_str())
     })

@@ -10,16 +10,18 @@ use std::time::Duration;
 use aegis_updates_api::client::Error;
 use aegis_updates_api::plan::PlanStatus;
 use aegis_updates_api::plans::{
-    Execute, PlanRef, PlanResponse, PlanWriteResponse, Restorable, RollBack,
+    CreatePlan, Execute, PlanRef, PlanResponse, PlanWriteResponse, Restorable, RollBack,
 };
 use aegis_updates_api::summary::{NewestUpdate, NodeState, Summary, Verdict};
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::quorum_math::majority;
 use aegis_updates_core::base::text::format_names;
+use aegis_updates_core::decision::handover::ANNOUNCEMENT_MARKER;
 use aegis_updates_core::decision::wait_reasons::{Wait, WaitKind};
+use aegis_updates_core::plans::spec::Kind;
 use clap::Args;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::roll::{execute_when_approved, with_warnings};
 use super::watch;
@@ -111,6 +113,11 @@ pub(crate) async fn rollback(
             // `--yes` skips the prompt, but a script's log should still show why it may hang.
             if let Some(warning) =
                 unreachable_host_warning(&summary, update).filter(|_| session.globals.yes)
+            {
+                note!("warning: {warning}");
+            }
+            if !session.globals.yes
+                && let Some(warning) = handover_warning(session, update).await
             {
                 note!("warning: {warning}");
             }
@@ -333,6 +340,22 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
     cautions.extend(delay);
     let question = format!("Roll back {nodes} from {to} to {from} ({duration})?");
     with_warnings(question, &cautions)
+}
+
+/// Returns the warning that writes move, from the preview of a restart of the same nodes.
+async fn handover_warning(session: &Session, update: &NewestUpdate) -> Option<String> {
+    /// A slow host must not delay a rollback.
+    const PREVIEW_TIMEOUT: Duration = Duration::from_secs(2);
+    let id = update.plan.to_string();
+    let PlanResponse { plan, .. } = session.client.plan(&id).await.ok()?;
+    let body = CreatePlan {
+        nodes: Some(update.back.iter().map(NodeName::to_string).collect()),
+        strategy: Some(serde_json::json!({ "hard_fork": plan.strategy.hard_fork })),
+        ..CreatePlan::new(Kind::Restart)
+    };
+    let preview = timeout(PREVIEW_TIMEOUT, session.client.preview_plan(&body)).await;
+    let mut cautions = preview.ok()?.ok()?.cautions.into_iter();
+    cautions.find(|it| it.contains(ANNOUNCEMENT_MARKER))
 }
 
 /// Explains why an unreachable host would stall the rollback, and how to proceed without it.

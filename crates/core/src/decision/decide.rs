@@ -38,7 +38,7 @@
 //! `decide` keeps nothing between calls, so a new leader needs no recovery procedure.
 
 use super::wait_reasons::Wait;
-use super::{automatic, ca_rotation, down_hosts, missing_data, no_return, wait_reasons};
+use super::{automatic, ca_rotation, down_hosts, handover, missing_data, no_return, wait_reasons};
 use crate::base::ids::MemberId;
 use crate::decision::{housekeeping, paused, rollback, rollout};
 use crate::fleet::view::ClusterView;
@@ -131,7 +131,11 @@ fn for_plan(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
         return Decision::propose(command);
     }
     match plan.status {
-        Status::InProgress if plan.is_advancing() => rollout::next(state, view, plan),
+        Status::InProgress if plan.is_advancing() => match handover::pending_hand_back(state, view)
+        {
+            Some(wait) => Decision::wait(vec![wait]),
+            None => rollout::next(state, view, plan),
+        },
         Status::InProgress => Decision::wait(vec![stopping_wait(state, plan)]),
         Status::RollingBack => rollback::next(state, view, plan),
         _ => Decision::wait(vec![paused::wait(state, view, plan)]),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::group_quorum::node_of;
+use super::handover;
 use super::wait::{Wait, WaitKind};
 use crate::base::duration::Millis;
 use crate::base::text::format_names;
@@ -48,6 +49,7 @@ pub fn waits(state: &State, view: &ClusterView) -> impl Iterator<Item = Wait> {
     problems
         .into_iter()
         .filter_map(|(code, detail)| Some(Wait::new(WaitKind::NeedsPerson, code, None, detail?)))
+        .chain(handover::waits(state, view))
 }
 
 fn different_clusters(view: &ClusterView) -> Option<String> {

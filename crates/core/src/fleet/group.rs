@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::handover::Handover;
 use crate::plans::version::is_below;
 
 /// One member's view of its group. A field is `None` if the adapter has no probe for it, and `Err`
@@ -21,6 +22,9 @@ pub struct Group {
     pub min_version: Option<Result<String, String>>,
     /// The active alarms, in the database's own words.
     pub alarm: Option<String>,
+    /// Set if the database elects no leader.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub handover: Option<Handover>,
 }
 
 /// An entry in the database's list of members.

@@ -11,6 +11,7 @@
 pub mod ca_rotation;
 pub mod disk;
 pub mod group;
+pub mod handover;
 pub mod intent;
 pub mod label;
 pub mod node;

@@ -91,6 +91,9 @@ fn handle_drain_failure(context: &mut StepContext, work: &Work, failure: &Failur
 
 /// Handles a failed drain or flush. The failure is ignored if the database is unhealthy or this
 /// is a rollback. Otherwise a broken database could block its own replacement.
+///
+/// A refusal means that a required handover failed, and is never ignored while the database
+/// responds. A leader that restarts without its newest data would overwrite its replicas.
 fn handle_tolerable_failure(
     context: &mut StepContext,
     work: &Work,
@@ -101,6 +104,10 @@ fn handle_tolerable_failure(
     let Some(probe) = context.fresh_probe() else {
         return Flow::Wait;
     };
+    let may_still_lead = failure.is_refusal && probe.responds();
+    if may_still_lead {
+        return work::fail_with_effect_error(context, step, class, failure);
+    }
     let is_rollback = matches!(work.intent.goal, Goal::Rollback { .. });
     if is_rollback || !probe.database.healthy {
         return context.next_part();
@@ -221,4 +228,23 @@ pub(super) fn revert_if_recovered(context: &mut StepContext, work: &Work) -> Opt
     };
     answer_if_satisfied(context, &work.intent, &probe)
         .map(|answer| revert::revert_and_answer(context, answer))
+}
+
+/// Returns the grant if the database leads again and requires a handover. It may have been down
+/// during the drain, or have been promoted since. The next grant repeats the drain.
+pub(super) fn revert_if_leading(context: &mut StepContext, work: &Work) -> Option<Flow> {
+    let replication = context.memory.probe.as_ref()?.replication.as_ref()?;
+    if work.intent.hard_fork || !replication.is_leader || replication.group.handover.is_none() {
+        return None;
+    }
+    // An older probe may precede the handover.
+    if context.memory.probe.as_ref()?.at_ms < work.since_ms {
+        context.request_probe();
+        return Some(Flow::Wait);
+    }
+    let reason = "the database became the primary after its drain".to_owned();
+    Some(revert::revert_and_answer(
+        context,
+        IntentResult::GrantReturned { reason },
+    ))
 }

@@ -236,7 +236,8 @@ pub struct Failure {
     /// about the release (R14).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_own: bool,
-    /// The data checks refuse to proceed without an operator's consent.
+    /// The data checks refuse to proceed without an operator's consent, or a required handover
+    /// failed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_refusal: bool,
 }

@@ -106,6 +106,9 @@ fn commit_swap(
     {
         return flow;
     }
+    if let Some(flow) = drain::revert_if_leading(context, work) {
+        return flow;
+    }
     let observed = context.memory.probe.as_ref().map(|probe| &probe.database);
     let installed = observed.and_then(|observed| observed.installed);
     let previous_digest = work

@@ -7,6 +7,7 @@ use std::time::Duration;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::data::replication::ActivePlan;
+use aegis_updates_core::fleet::handover::HandoverFacts;
 use aegis_updates_core::fleet::intent::Permit;
 use aegis_updates_core::fleet::observation::Observation;
 use aegis_updates_core::fleet::view::Sample;
@@ -40,6 +41,11 @@ pub trait ClusterLink: Send + Sync + 'static {
 
     /// The databases of the other nodes.
     fn peers(&self) -> Vec<Peer>;
+
+    /// Returns what a transfer of the database's leadership depends on.
+    fn handover_facts(&self) -> HandoverFacts {
+        HandoverFacts::default()
+    }
 
     /// Returns the origins (download locations) from which the cluster allows releases to be
     /// fetched.

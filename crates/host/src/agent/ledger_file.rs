@@ -51,6 +51,12 @@ impl LedgerFile {
         &self.supervisor_dir
     }
 
+    /// Returns the path of another file in the ledger's directory.
+    pub(crate) fn sibling(&self, name: &str) -> PathBuf {
+        let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        file.path().with_file_name(name)
+    }
+
     /// Loads the ledger, or returns a new one if there is no file.
     ///
     /// It is an error if both copies are damaged. Starting over would forget the newest generation,

@@ -14,6 +14,7 @@ mod crashes;
 mod data;
 mod failures;
 mod fetching;
+mod handover;
 mod hooks;
 mod multi_file;
 mod probes;
@@ -71,6 +72,7 @@ pub struct Executor {
     lock: ExecutorLock,
     digests: Arc<DigestCache>,
     crashes: crashes::CrashTracker,
+    handovers: handover::Handovers,
     role_recorder: RoleRecorder,
     /// The copy of the new binary that waits next to the install path, if this daemon has verified
     /// it. The mutex also serializes all work on those files.
@@ -112,6 +114,7 @@ impl Executor {
     ) -> Self {
         Self {
             role_recorder: RoleRecorder::new(ledger.supervisor_dir()),
+            handovers: handover::Handovers::new(ledger.sibling("handover.json")),
             ledger,
             adapter,
             process,
@@ -271,7 +274,7 @@ impl HostEffects for Executor {
             if matches!(&*self.adapter, Adapter::Http(http) if http.has_restart_guard()) {
                 self.role_recorder.record(&probe, self.link.peers()).await;
             }
-            probe
+            self.with_handover(probe)
         })
     }
 
@@ -282,7 +285,11 @@ impl HostEffects for Executor {
         switch: &'a ReadinessSwitch,
     ) -> BoxFuture<'a, Sample> {
         self.hook_runner.run_missed_after_start(ledger, probe);
-        Box::pin(self.build_sample(ledger, probe, switch))
+        Box::pin(async move {
+            let sample = self.build_sample(ledger, probe, switch).await;
+            self.track_handover(&ledger.node, &sample);
+            sample
+        })
     }
 
     fn renew_drain(&self) -> BoxFuture<'_, Result<(), adapter::Error>> {

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::host_machine::{EffectOutput, Failure};
+use aegis_updates_core::host_machine::{EffectOutput, Failure, FailureKind};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Executor;
 use super::failures::{adapter_failure, process_failure, timed_out};
 use super::hooks::HookPhase;
+use super::{Executor, handover};
 use crate::adapter::{self, RejoinEvidence};
 use crate::process::{active_clients, recent_senders};
 use crate::storage::files::run_blocking;
@@ -37,6 +37,7 @@ impl Executor {
         hooks: &[NodeName],
         time_limit: Millis,
     ) -> Result<EffectOutput, Failure> {
+        self.require_handover(time_limit).await?;
         let peers = self.link.peers();
         let drained = async {
             self.transfer_leadership().await?;
@@ -55,10 +56,33 @@ impl Executor {
         Ok(EffectOutput::Nothing)
     }
 
-    /// Does nothing in a hard fork, which stops every possible successor too.
-    async fn transfer_leadership(&self) -> Result<(), adapter::Error> {
+    /// A hard fork transfers no leadership, because it stops every possible successor too.
+    fn is_hard_fork(&self) -> bool {
         let intent = self.link.applied().and_then(|applied| applied.intent);
-        if intent.is_some_and(|intent| intent.hard_fork) {
+        intent.is_some_and(|intent| intent.hard_fork)
+    }
+
+    /// Hands over if the database elects no leader. This runs outside the step's timeout, which
+    /// would skip the abort and report a failure that a rollback tolerates.
+    async fn require_handover(&self, time_limit: Millis) -> Result<(), Failure> {
+        let Some(http) = handover::required_by(&self.adapter).filter(|_| !self.is_hard_fork())
+        else {
+            return Ok(());
+        };
+        let result = self.hand_over(http, time_limit.as_duration()).await;
+        result.map_err(|why| Failure {
+            is_refusal: true,
+            ..Failure::new(
+                FailureKind::Transient,
+                format!("the database keeps running, because it may be the primary and its handover failed: {why}. \
+                     Remove the cause, or stop it and promote a replica with the database's own tools"),
+            )
+        })
+    }
+
+    /// Transfers the leadership of a database that would otherwise hold an election.
+    async fn transfer_leadership(&self) -> Result<(), adapter::Error> {
+        if self.is_hard_fork() || handover::required_by(&self.adapter).is_some() {
             return Ok(());
         }
         self.adapter.transfer_leadership(&self.link.peers()).await
@@ -140,6 +164,7 @@ impl Executor {
         time_limit: Millis,
         hands_over_work: bool,
     ) -> Result<EffectOutput, Failure> {
+        self.require_handover(time_limit).await?;
         let flushed = async {
             // The database may have been elected while its connections closed.
             self.transfer_leadership().await?;

@@ -13,6 +13,8 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::limits::ISOLATED_AFTER;
 use aegis_updates_core::data::replication::ActivePlan;
+use aegis_updates_core::decision::handover;
+use aegis_updates_core::fleet::handover::HandoverFacts;
 use aegis_updates_core::fleet::intent::Permit;
 use aegis_updates_core::fleet::observation::Observation;
 use aegis_updates_core::fleet::view::Sample;
@@ -86,6 +88,13 @@ impl ClusterLink for AgentLink {
                 address: host_and_port(&node.address).to_owned(),
             })
             .collect()
+    }
+
+    fn handover_facts(&self) -> HandoverFacts {
+        let state = self.member_service.replica().state();
+        let node = state.nodes.get(&self.node);
+        node.map(|node| handover::facts(&state, node))
+            .unwrap_or_default()
     }
 
     fn origins(&self) -> Vec<String> {

@@ -3,9 +3,11 @@
 
 use std::sync::Arc;
 
-use super::fixture::{Fixture, name};
+use super::fixture::{Fixture, PLAN, name};
+use crate::base::ids::PlanId;
 use crate::decision::permit::check_permit;
-use crate::decision::{gates, order};
+use crate::decision::{attention, gates, handover, order};
+use crate::fleet::handover::{Handover, Standing};
 use crate::fleet::intent::{Permit, PermitKind};
 use crate::fleet::view::{Liveness, Replication};
 use crate::plans::progress::Status;
@@ -116,4 +118,59 @@ fn lagging_member_is_rolled_back_but_not_updated() {
     fixture.mark_updated([3]);
     fixture.begin_rollback();
     assert_eq!(fixture.next_granted_node().as_deref(), Some("n3"));
+}
+
+fn set_standing(fixture: &mut Fixture, number: u64, standing: Standing) {
+    if let Liveness::Recent { sample, .. } = &mut fixture.host(number).liveness {
+        let replication = Arc::make_mut(sample).replication.as_mut().unwrap();
+        replication.group.handover = Some(Handover {
+            standing,
+            hands_back: true,
+            ..Handover::default()
+        });
+    }
+}
+
+#[test]
+fn plan_waits_for_an_earlier_hand_back_until_it_fails() {
+    let mut fixture = replicated();
+    set_standing(&mut fixture, 3, Standing::Lent { plan: PLAN });
+    assert!(fixture.next_granted_node().is_some());
+    set_standing(&mut fixture, 3, Standing::Lent { plan: PlanId(0) });
+    assert_eq!(fixture.waits(), [handover::HAND_BACK_CODE]);
+    set_standing(&mut fixture, 3, Standing::Displaced { why: String::new() });
+    assert!(fixture.next_granted_node().is_some());
+    let waits = attention::explain(&fixture.state, &fixture.view);
+    assert!(waits.iter().any(|it| it.code == "database_leader_moved"));
+}
+
+#[test]
+fn only_a_required_handover_is_announced() {
+    let mut fixture = replicated();
+    assert_eq!(handover::announcement(&fixture.view, &name(2), false), None);
+    set_standing(&mut fixture, 2, Standing::Leader);
+    let text = handover::announcement(&fixture.view, &name(2), false);
+    assert!(text.unwrap().contains("move back"));
+}
+
+#[test]
+fn node_that_was_skipped_during_its_update_does_not_lead_again() {
+    let mut fixture = replicated();
+    fixture.progress(3).permitted = true;
+    for (status, may_lead) in [
+        (Status::Updated, true),
+        (
+            Status::Skipped {
+                reason: String::new(),
+            },
+            false,
+        ),
+    ] {
+        fixture.progress(3).status = status;
+        let node = fixture.node(3).clone();
+        assert_eq!(
+            handover::facts(&fixture.state, &node).obstacle.is_none(),
+            may_lead
+        );
+    }
 }

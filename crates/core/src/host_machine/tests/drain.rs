@@ -4,10 +4,13 @@
 //! time. The host starts healthy on the binary `old()`, and `finish` runs until it reports a
 //! result.
 
-use super::harness::{Harness, old};
+use super::harness::{Harness, new, old, rollback, update};
 use crate::base::digest::Digest;
+use crate::fleet::group::Group;
 use crate::fleet::intent::Goal;
 use crate::fleet::observation::{IntentResult, Notice, Report};
+use crate::fleet::view::Replication;
+use crate::host_machine::{Failure, FailureKind};
 use crate::plans::progress::Step;
 
 /// Returns a host that an operator has drained.
@@ -83,4 +86,42 @@ fn drain_of_stopped_database_disables_readiness() {
         harness.run_for(250);
     }
     assert!(!harness.ready);
+}
+
+#[test]
+fn failed_handover_blocks_a_rollback_only_while_the_database_responds() {
+    for (effect, responds) in [("drain", true), ("flush", true), ("drain", false)] {
+        let mut harness = Harness::new();
+        harness.apply_intent(update());
+        harness.finish();
+        harness.unhealthy.extend((!responds).then(|| new().digest));
+        let refusal = Failure {
+            is_refusal: true,
+            ..Failure::new(FailureKind::Transient, "no successor")
+        };
+        harness.failures.push((effect, refusal));
+        harness.apply_intent(rollback(false));
+        harness.finish();
+        let expected = if responds { new() } else { old() };
+        assert_eq!(harness.model.running, Some(expected.digest), "{effect}");
+    }
+}
+
+#[test]
+fn database_that_leads_after_its_drain_is_not_stopped() {
+    let mut harness = Harness::new();
+    harness.replication = Some(Replication {
+        is_leader: true,
+        caught_up: Ok(()),
+        group: Box::new(Group {
+            handover: Some(Default::default()),
+            ..Group::default()
+        }),
+    });
+    harness.apply_intent(update());
+    assert!(matches!(
+        harness.finish(),
+        IntentResult::GrantReturned { .. }
+    ));
+    assert_eq!(harness.start_count, 0);
 }

@@ -1,8 +1,10 @@
 //! Transfers the leadership of the database's replication group before its leader stops.
+//! `handover` covers a database that elects no leader.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::responses::Role;
@@ -16,9 +18,10 @@ const OPTIONAL_TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
 const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A voter of this database's group that is caught up.
-struct Follower {
-    id: String,
-    address: String,
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Follower {
+    pub id: String,
+    pub address: String,
 }
 
 impl Http {
@@ -49,13 +52,13 @@ impl Http {
         if !endpoint.names_successor() {
             return self.request_transfer(endpoint, deadline).await;
         }
-        let followers = self.find_followers(&role, peers).await?;
+        let followers = self.find_successors(&role, peers).await?;
         let mut reasons = Vec::new();
         // The database may reject a successor, such as the replica of a replica.
         for successor in &followers {
             let request = endpoint.with_successor(&successor.id, &successor.address);
             match self.request_transfer(&request, deadline).await {
-                Ok(()) => return self.reconfigure(successor, &followers, deadline).await,
+                Ok(()) => return Ok(()),
                 Err(why) => reasons.push(why),
             }
             if Instant::now() >= deadline {
@@ -66,30 +69,51 @@ impl Http {
     }
 
     /// Returns the possible successors, in the order of `peers`. Fails if there is none.
-    async fn find_followers(&self, own: &Role, peers: &[Peer]) -> Result<Vec<Follower>, String> {
+    pub(super) async fn find_successors(
+        &self,
+        own: &Role,
+        peers: &[Peer],
+    ) -> Result<Vec<Follower>, String> {
         let probes: Vec<_> = peers
             .iter()
-            .map(|peer| self.probe_voter(&peer.address, self.connection.timeout))
+            .map(|peer| self.check_successor(own, peer))
             .collect();
-        let roles = join_all(probes).await;
         let (mut followers, mut reasons) = (Vec::new(), Vec::new());
-        for (peer, role) in peers.iter().zip(roles) {
-            match role {
-                Ok(role) if role.cluster_id == own.cluster_id => followers.push(Follower {
-                    id: role.member_id.unwrap_or_else(|| peer.name.clone()),
-                    address: peer.address.clone(),
-                }),
-                Ok(_) => reasons.push(format!("{} belongs to another cluster", peer.name)),
+        for result in join_all(probes).await {
+            match result {
+                Ok(follower) => followers.push(follower),
                 Err(why) => reasons.push(why),
             }
         }
         if followers.is_empty() {
             return Err(format!(
-                "no other member is known to be caught up: {}",
+                "no other member is known to be caught up and able to lead: {}",
                 reasons.join("; ")
             ));
         }
         Ok(followers)
+    }
+
+    /// Fails unless `peer` can take over from `leader`.
+    pub(super) async fn check_successor(
+        &self,
+        leader: &Role,
+        peer: &Peer,
+    ) -> Result<Follower, String> {
+        let time_limit = self.connection.timeout;
+        let role = self.probe_voter(&peer.address, time_limit).await?;
+        if role.cluster_id != leader.cluster_id {
+            return Err(format!("{} belongs to another cluster", peer.name));
+        }
+        if let Some(endpoint) = &self.settings.promotable {
+            self.call_at(endpoint, Some(&peer.address), time_limit)
+                .await
+                .map_err(|error| format!("{} is not promotable: {error}", peer.name))?;
+        }
+        Ok(Follower {
+            id: role.member_id.unwrap_or_else(|| peer.name.clone()),
+            address: peer.address.clone(),
+        })
     }
 
     async fn request_transfer(&self, request: &Endpoint, deadline: Instant) -> Result<(), String> {
@@ -109,54 +133,7 @@ impl Http {
         Ok(())
     }
 
-    /// Points the other followers at the new leader, and has every member save its role.
-    async fn reconfigure(
-        &self,
-        successor: &Follower,
-        followers: &[Follower],
-        deadline: Instant,
-    ) -> Result<(), String> {
-        let (follow, save) = (
-            self.settings.follow_leader.as_ref(),
-            self.settings.save_role.as_ref(),
-        );
-        if follow.is_none() && save.is_none() {
-            return Ok(());
-        }
-        // The former leader steps down before its successor has accepted.
-        let leader = Some(successor.address.as_str());
-        while !self
-            .read_role(leader)
-            .await
-            .is_ok_and(|role| role.is_leader)
-        {
-            pause(deadline).await?;
-        }
-        self.reconfigure_member(save, leader).await;
-        self.reconfigure_member(save, None).await;
-        let follow = follow.map(|it| it.with_successor(&successor.id, &successor.address));
-        for follower in followers {
-            let remote = Some(follower.address.as_str());
-            if remote != leader {
-                self.reconfigure_member(follow.as_ref(), remote).await;
-                self.reconfigure_member(save, remote).await;
-            }
-        }
-        Ok(())
-    }
-
-    /// Only logs a failure, because the leadership has moved and the member still replicates.
-    async fn reconfigure_member(&self, endpoint: Option<&Endpoint>, remote: Option<&str>) {
-        if let Some(endpoint) = endpoint
-            && let Err(error) = self
-                .call_at(endpoint, remote, self.connection.timeout)
-                .await
-        {
-            tracing::warn!(%error, "failed to reconfigure a member after the leadership transfer");
-        }
-    }
-
-    async fn read_role(&self, remote: Option<&str>) -> Result<Role, String> {
+    pub(super) async fn read_role(&self, remote: Option<&str>) -> Result<Role, String> {
         let endpoints = [self.settings.leader.as_ref()];
         self.fetch_all(&endpoints, remote, self.connection.timeout)
             .await
@@ -165,7 +142,7 @@ impl Http {
 }
 
 /// Waits for the next poll. Fails once `deadline` has passed.
-async fn pause(deadline: Instant) -> Result<(), String> {
+pub(super) async fn pause(deadline: Instant) -> Result<(), String> {
     if Instant::now() >= deadline {
         return Err(format!(
             "no other member took over within {TRANSFER_TIMEOUT:?}"

@@ -143,6 +143,7 @@ impl World {
             "1.0.0"
         };
         Group {
+            handover: None,
             member_id: Some(self.member(id).name.to_string()),
             members: Some(Ok(hosts.chain(outsiders).collect())),
             min_version: Some(Ok(min_version.to_owned())),

@@ -1,0 +1,372 @@
+//! Runs the required handovers of this host's database, and the hand-back after a plan.
+//!
+//! Each transfer is stored before it is requested. If a cancelled plan or a daemon restart
+//! interrupts it, the next health sample starts a task that completes or aborts it.
+
+#[cfg(test)]
+mod tests;
+
+use std::path::PathBuf;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::fleet::handover::{Handover, HandoverFacts, Standing};
+use aegis_updates_core::fleet::view::Sample;
+use aegis_updates_core::host_machine::HealthProbe;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Mutex, watch};
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::Executor;
+use crate::adapter::http::handover::{Outcome, Transfer};
+use crate::adapter::{Adapter, Http, Peer};
+use crate::storage::files::{self, run_blocking};
+
+/// How long writes may be paused before a transfer is aborted.
+const ABORT_AFTER: Duration = Duration::from_secs(10);
+/// How long after a plan its former leader may take to become fit to lead.
+const HAND_BACK_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) struct Handovers {
+    /// The lock allows one transfer at a time.
+    tracker: Arc<Mutex<Tracker>>,
+    report: watch::Receiver<Handover>,
+    task: std::sync::Mutex<Option<AbortOnDropHandle<()>>>,
+}
+
+/// The content of the file.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Record {
+    standing: Standing,
+    /// A transfer that may have been requested, and is not known to have ended.
+    transfer: Option<Transfer>,
+}
+
+struct Tracker {
+    path: PathBuf,
+    record: Record,
+    /// Differs from `record` after a failed write, which is repeated.
+    saved: Record,
+    stuck: Option<String>,
+    hand_back_deadline: Option<Instant>,
+    /// When a plan was last active while this node was `Displaced`.
+    displaced_in_plan: Option<Instant>,
+    report: watch::Sender<Handover>,
+}
+
+/// The inputs of one operation.
+struct Context<'a> {
+    http: &'a Http,
+    peers: Vec<Peer>,
+    facts: HandoverFacts,
+}
+
+/// This node according to its latest sample.
+struct Observed {
+    name: String,
+    /// `None` if the database is unhealthy.
+    is_leader: Option<bool>,
+    is_serving: bool,
+}
+
+impl Handovers {
+    /// Loads the record at `path`. Blocking.
+    pub(super) fn new(path: PathBuf) -> Self {
+        let tracker = Tracker::load(path);
+        Self {
+            report: tracker.report.subscribe(),
+            tracker: Arc::new(Mutex::new(tracker)),
+            task: std::sync::Mutex::default(),
+        }
+    }
+}
+
+/// Returns the adapter if its database requires handovers.
+pub(super) fn required_by(adapter: &Adapter) -> Option<&Http> {
+    match adapter {
+        Adapter::Http(http) if http.requires_handover() => Some(http),
+        _ => None,
+    }
+}
+
+impl Executor {
+    /// Moves the leadership away. Fails unless the database is then known not to lead any peer.
+    pub(super) async fn hand_over(&self, http: &Http, time_limit: Duration) -> Result<(), String> {
+        let mut tracker = self.handovers.tracker.lock().await;
+        let (peers, facts) = (self.link.peers(), self.link.handover_facts());
+        let context = Context { http, peers, facts };
+        Box::pin(tracker.hand_over(&context, time_limit.min(ABORT_AFTER))).await
+    }
+
+    /// Adds the state of the handover to `probe`. A node without peers has none.
+    pub(super) fn with_handover(&self, mut probe: HealthProbe) -> HealthProbe {
+        if let Some((http, replication)) =
+            required_by(&self.adapter).zip(probe.replication.as_mut())
+            && !self.link.peers().is_empty()
+        {
+            replication.group.handover = Some(Handover {
+                hands_back: http.hands_back(),
+                ..self.handovers.report.borrow().clone()
+            });
+        }
+        probe
+    }
+
+    /// Starts any work that is due, unless a transfer is running.
+    pub(super) fn track_handover(&self, node: &NodeName, sample: &Sample) {
+        let Some(replication) = sample
+            .replication
+            .as_ref()
+            .filter(|it| it.group.handover.is_some())
+        else {
+            return;
+        };
+        let observed = Observed {
+            name: node.to_string(),
+            is_leader: sample.healthy.then_some(replication.is_leader),
+            is_serving: sample.healthy && sample.ready && !sample.drained,
+        };
+        let mut task = self
+            .handovers
+            .task
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if let Ok(mut tracker) = self.handovers.tracker.clone().try_lock_owned() {
+            let adapter = self.adapter.clone();
+            let (peers, facts) = (self.link.peers(), self.link.handover_facts());
+            *task = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+                if let Some(http) = required_by(&adapter) {
+                    let context = Context { http, peers, facts };
+                    Box::pin(tracker.maintain(&context, &observed)).await;
+                }
+            })));
+        }
+    }
+}
+
+impl Tracker {
+    fn load(path: PathBuf) -> Self {
+        let read = || -> Result<Record, String> {
+            match files::read_if_present(&path).map_err(files::describe)? {
+                Some(bytes) => serde_json::from_slice(&bytes).map_err(|error| error.to_string()),
+                None => Ok(Record::default()),
+            }
+        };
+        let record = read().unwrap_or_else(|why| {
+            tracing::warn!(path = %path.display(), %why, "ignoring the record of the last handover");
+            Record::default()
+        });
+        Self {
+            report: watch::Sender::new(Handover {
+                standing: record.standing.clone(),
+                file: path.display().to_string(),
+                ..Handover::default()
+            }),
+            path,
+            saved: record.clone(),
+            record,
+            stuck: None,
+            hand_back_deadline: None,
+            displaced_in_plan: None,
+        }
+    }
+
+    async fn hand_over(
+        &mut self,
+        context: &Context<'_>,
+        time_limit: Duration,
+    ) -> Result<(), String> {
+        let Context { http, peers, facts } = context;
+        if peers.is_empty() {
+            return Ok(());
+        }
+        // During a transfer, the leader already reports that it follows.
+        self.finish_interrupted(context, time_limit).await?;
+        let is_leader = match http.leads(None).await {
+            Ok(is_leader) => is_leader,
+            // A broken follower must not block its own replacement.
+            Err(_) if http.is_led_by_peer(peers).await => false,
+            Err(why) => return Err(format!("its role is unknown: {why}")),
+        };
+        self.record.standing = self.record.standing.with_role(is_leader, facts);
+        if http.hands_back() {
+            self.record.standing = self.record.standing.at_drain(facts);
+        }
+        if !is_leader {
+            return Ok(());
+        }
+        let mut candidates = peers.clone();
+        candidates.retain(|peer| !facts.unavailable.contains(&peer.name));
+        let transfers = http.plan_handover(&candidates).await?;
+        let (deadline, mut reasons) = (Instant::now() + time_limit, Vec::new());
+        // The database may reject a successor, such as the replica of a replica.
+        for transfer in transfers {
+            match self.run(context, transfer, deadline).await {
+                Ok(()) => return Ok(()),
+                Err(why) => reasons.push(why),
+            }
+            if Instant::now() >= deadline {
+                break;
+            }
+        }
+        Err(reasons.join("; "))
+    }
+
+    /// Finishes an interrupted transfer, updates the standing, and hands back if that is due.
+    async fn maintain(&mut self, context: &Context<'_>, observed: &Observed) {
+        let Context { http, facts, .. } = context;
+        if self.finish_interrupted(context, ABORT_AFTER).await.is_err() {
+            return;
+        }
+        let standing = &mut self.record.standing;
+        // An operator accepts the new leader by deleting the file or by turning `hand_back` off.
+        let is_waived = match standing {
+            Standing::Leader | Standing::Follower => false,
+            Standing::Lent { .. } => !http.hands_back(),
+            Standing::Displaced { .. } => {
+                let path = self.path.clone();
+                !http.hands_back()
+                    || matches!(run_blocking(move || path.try_exists()).await, Ok(false))
+            }
+        };
+        if is_waived {
+            *standing = Standing::Follower;
+        }
+        if !matches!(standing, Standing::Displaced { .. }) {
+            self.displaced_in_plan = None;
+        } else if !facts.active_plans.is_empty() {
+            self.displaced_in_plan = Some(Instant::now());
+        }
+        // If this node leads as that plan's successor, another may still take the role back.
+        let is_settled = self
+            .displaced_in_plan
+            .is_none_or(|at| at.elapsed() > HAND_BACK_TIMEOUT + ABORT_AFTER);
+        // The sample may be older than the last transfer, so a change needs a new reading.
+        if is_settled
+            && observed
+                .is_leader
+                .is_some_and(|it| standing.with_role(it, facts) != *standing)
+            && let Ok(is_leader) = http.leads(None).await
+        {
+            *standing = standing.with_role(is_leader, facts);
+        }
+        if standing.is_hand_back_due(&facts.active_plans) {
+            self.hand_back(context, observed).await;
+        } else {
+            self.hand_back_deadline = None;
+        }
+        // The next sample repeats a failed write.
+        let _ = self.save().await;
+    }
+
+    /// Requests at most one transfer, because each attempt can pause writes.
+    async fn hand_back(&mut self, context: &Context<'_>, observed: &Observed) {
+        let Context { http, peers, facts } = context;
+        let deadline = *self
+            .hand_back_deadline
+            .get_or_insert(Instant::now() + HAND_BACK_TIMEOUT);
+        let own = Peer {
+            name: observed.name.clone(),
+            address: facts.address.clone(),
+        };
+        let planned = match facts.obstacle {
+            Some(why) => Err(why.to_owned()),
+            None if observed.is_serving => {
+                http.plan_hand_back(&own, peers, &facts.unavailable).await
+            }
+            None => Err("the node is unhealthy or out of rotation".to_owned()),
+        };
+        let result = match planned {
+            Ok(transfer) => {
+                self.run(context, transfer, Instant::now() + ABORT_AFTER)
+                    .await
+            }
+            Err(_) if Instant::now() < deadline => return,
+            Err(why) => Err(why),
+        };
+        self.record.standing = match result {
+            Ok(()) => {
+                tracing::info!("the database has taken its leadership back");
+                Standing::Leader
+            }
+            Err(why) => {
+                tracing::warn!(%why, "the database failed to take its leadership back");
+                Standing::Displaced { why }
+            }
+        };
+    }
+
+    async fn run(
+        &mut self,
+        context: &Context<'_>,
+        transfer: Transfer,
+        deadline: Instant,
+    ) -> Result<(), String> {
+        self.record.transfer = Some(transfer.clone());
+        if let Err(why) = self.save().await {
+            self.record.transfer = None;
+            return Err(why);
+        }
+        let outcome = context
+            .http
+            .run_transfer(&transfer, &context.peers, deadline)
+            .await;
+        self.record_outcome(&outcome).await;
+        match outcome {
+            Outcome::Moved => Ok(()),
+            Outcome::Failed(why) | Outcome::Stuck(why) => Err(why),
+        }
+    }
+
+    /// Fails if an earlier transfer is still stuck.
+    async fn finish_interrupted(
+        &mut self,
+        context: &Context<'_>,
+        time_limit: Duration,
+    ) -> Result<(), String> {
+        if let Some(transfer) = &self.record.transfer {
+            let wait = if self.stuck.is_some() {
+                Duration::ZERO
+            } else {
+                time_limit
+            };
+            let Context { http, peers, .. } = context;
+            let outcome = http
+                .finish_transfer(transfer, peers, Instant::now() + wait)
+                .await;
+            self.record_outcome(&outcome).await;
+        }
+        self.stuck.clone().map_or(Ok(()), Err)
+    }
+
+    async fn record_outcome(&mut self, outcome: &Outcome) {
+        match outcome {
+            Outcome::Stuck(why) => self.stuck = Some(why.clone()),
+            Outcome::Moved | Outcome::Failed(_) => {
+                (self.stuck, self.record.transfer) = (None, None)
+            }
+        }
+        if let Err(why) = self.save().await {
+            tracing::warn!(%why, "failed to record the result of a handover");
+        }
+    }
+
+    /// Publishes the state for the next sample, and writes the record if it has changed.
+    async fn save(&mut self) -> Result<(), String> {
+        self.report.send_modify(|report| {
+            report.standing = self.record.standing.clone();
+            report.stuck = self.stuck.clone();
+        });
+        if self.saved != self.record {
+            let bytes = serde_json::to_vec(&self.record).map_err(|error| error.to_string())?;
+            let path = self.path.clone();
+            let written = run_blocking(move || files::write_durably(&path, &bytes, 0o600)).await;
+            written.map_err(files::describe)?;
+            self.saved = self.record.clone();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,220 @@
+//! Shell scripts simulate the database's client, and one file holds the state of each member. The
+//! host under test runs `a`, which leads at first.
+
+use std::fs;
+
+use aegis_updates_core::base::ids::PlanId;
+use serde_json::json;
+use tempfile::TempDir;
+
+use super::*;
+use crate::adapter::http::Connection;
+
+const STEP_DOWN: &str = "echo role:follower >> $1";
+
+struct Lab {
+    directory: TempDir,
+    http: Http,
+}
+
+impl Lab {
+    fn new() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let script = |text: &str| {
+            let text = format!("cd {}; {text}", directory.path().display());
+            json!(["sh", "-c", text, "sh", "{host}", "{successor_host}"])
+        };
+        let status = script("cat $1");
+        let settings = json!({
+            "health": { "command": status },
+            "caught_up": { "command": status, "condition": { "pointer": "/lag", "equals": 0 } },
+            "leader": { "command": status, "condition": { "pointer": "/role", "equals": "leader" } },
+            "promotable": { "command": status, "condition": { "pointer": "/priority", "at_least": 1 } },
+            "cluster_id_pointer": "/cluster",
+            "learner_pointer": "/learner",
+            "transfer_leadership": { "command": script(". ./transfer") },
+            "abort_transfer": { "command": script("echo role:leader >> $1") },
+            "follow_leader": { "command": script("echo $1 follows $2 >> log") },
+            "save_role": { "command": script("echo $1 saves >> log") },
+            "hand_back": true,
+        });
+        let connection = Connection {
+            address: "a:1".to_owned(),
+            timeout: Duration::from_secs(60),
+            ..Connection::default()
+        };
+        let http = Http::new(serde_json::from_value(settings).unwrap(), connection).unwrap();
+        let lab = Self { directory, http };
+        lab.set("a", "role:leader");
+        lab.set("b", "");
+        lab.set("c", "");
+        lab.on_transfer(&format!("{STEP_DOWN}; echo role:leader >> $2"));
+        lab
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    fn set(&self, member: &str, line: &str) {
+        let status = format!("cluster:1\nrole:follower\nlag:0\npriority:1\n{line}\n");
+        fs::write(self.path(member), status).unwrap();
+    }
+
+    fn on_transfer(&self, script: &str) {
+        fs::write(self.path("transfer"), script).unwrap();
+    }
+
+    /// Returns the tracker of a daemon that has just started.
+    fn tracker(&self) -> Tracker {
+        Tracker::load(self.path("record"))
+    }
+
+    fn context(&self, plan: Option<PlanId>) -> Context<'_> {
+        let peer = |name: &str| Peer {
+            name: name.to_owned(),
+            address: format!("{name}:1"),
+        };
+        Context {
+            http: &self.http,
+            peers: vec![peer("b"), peer("c")],
+            facts: HandoverFacts {
+                address: "a:1".to_owned(),
+                active_plans: Vec::from_iter(plan),
+                plan,
+                ..HandoverFacts::default()
+            },
+        }
+    }
+
+    async fn hand_over(&self) -> Result<(), String> {
+        self.tracker()
+            .hand_over(&self.context(PLAN), Duration::ZERO)
+            .await
+    }
+
+    /// Handles a sample when the time for a hand-back is up, and returns the stored standing.
+    async fn maintain(&self, context: Context<'_>, is_serving: bool) -> Standing {
+        let observed = Observed {
+            name: "a".to_owned(),
+            is_leader: self.http.leads(None).await.ok(),
+            is_serving,
+        };
+        let mut tracker = self.tracker();
+        tracker.hand_back_deadline = Some(Instant::now());
+        tracker.maintain(&context, &observed).await;
+        self.tracker().record.standing
+    }
+
+    async fn leaders(&self) -> String {
+        let mut leaders = String::new();
+        for name in ["a", "b", "c"] {
+            if self.http.leads(Some(&format!("{name}:1"))).await == Ok(true) {
+                leaders += name;
+            }
+        }
+        leaders
+    }
+}
+
+const PLAN: Option<PlanId> = Some(PlanId(1));
+
+#[tokio::test]
+async fn handover_skips_members_that_must_not_lead() {
+    let follows = "b follows c\nb saves\n";
+    for (line, rest) in [
+        ("learner:true", ""),
+        ("cluster:2", ""),
+        ("priority:0", follows),
+        ("lag:9", follows),
+        ("drained", follows),
+    ] {
+        let lab = Lab::new();
+        lab.set("b", line);
+        let mut context = lab.context(PLAN);
+        context
+            .facts
+            .unavailable
+            .extend((line == "drained").then(|| "b".to_owned()));
+        lab.tracker()
+            .hand_over(&context, Duration::ZERO)
+            .await
+            .unwrap();
+        let log = fs::read_to_string(lab.path("log")).unwrap();
+        assert_eq!(log, format!("c saves\na saves\n{rest}"), "{line}");
+    }
+}
+
+#[tokio::test]
+async fn unknown_role_fails_unless_a_peer_leads() {
+    let lab = Lab::new();
+    fs::remove_file(lab.path("a")).unwrap();
+    lab.hand_over().await.unwrap_err();
+    lab.set("b", "role:leader\ncluster:2");
+    lab.hand_over().await.unwrap_err();
+    lab.set("b", "role:leader");
+    lab.hand_over().await.unwrap();
+}
+
+#[tokio::test]
+async fn hanging_transfer_is_aborted_only_while_the_successor_follows() {
+    let lab = Lab::new();
+    lab.on_transfer(&format!("{STEP_DOWN}; rm $2"));
+    lab.hand_over().await.unwrap_err();
+    // `a` now reports that it follows, but it still must not stop.
+    lab.hand_over().await.unwrap_err();
+    assert_eq!(lab.leaders().await, "");
+    lab.set("b", "");
+    lab.on_transfer(STEP_DOWN);
+    assert!(lab.hand_over().await.unwrap_err().contains("was aborted"));
+    assert_eq!(lab.leaders().await, "a");
+}
+
+#[tokio::test]
+async fn leadership_returns_only_after_the_plan() {
+    let lab = Lab::new();
+    lab.hand_over().await.unwrap();
+    for (plan, leader) in [(PLAN, "b"), (None, "a")] {
+        lab.maintain(lab.context(plan), true).await;
+        assert_eq!(lab.leaders().await, leader);
+    }
+}
+
+#[tokio::test]
+async fn successor_does_not_claim_the_leadership() {
+    let lab = Lab::new();
+    lab.set("a", "");
+    lab.maintain(lab.context(None), true).await;
+    lab.set("a", "role:leader");
+    lab.hand_over().await.unwrap();
+    assert_eq!(
+        lab.maintain(lab.context(None), true).await,
+        Standing::Follower
+    );
+}
+
+#[tokio::test]
+async fn failed_hand_back_keeps_the_current_leader_and_is_not_repeated() {
+    for fault in [
+        "lag:9",
+        "priority:0",
+        "cluster:2",
+        "unverified",
+        "drained",
+        "rejected",
+    ] {
+        let lab = Lab::new();
+        lab.hand_over().await.unwrap();
+        lab.set("a", fault);
+        if fault == "rejected" {
+            lab.on_transfer("false");
+        }
+        let mut context = lab.context(None);
+        context.facts.obstacle = (fault == "unverified").then_some(fault);
+        lab.maintain(context, fault != "drained").await;
+        lab.set("a", "");
+        let standing = lab.maintain(lab.context(None), true).await;
+        assert!(matches!(standing, Standing::Displaced { .. }), "{fault}");
+        assert_eq!(lab.leaders().await, "b");
+    }
+}
