@@ -262,9 +262,16 @@ pub(crate) fn host_working_wait(
     let wait = wait.then(next).within(left_ms);
     match step {
         // More time does not help a database that crashes.
-        Some(Step::Verifying) if !health_error.is_some_and(quotes_log) => {
+        Some(step @ (Step::Verifying | Step::Rejoining))
+            if !health_error.is_some_and(quotes_log) =>
+        {
+            let flag = if step == Step::Verifying {
+                "--verify-deadline"
+            } else {
+                "--rejoin-deadline"
+            };
             let extended = Millis(timeout.0.saturating_mul(2).max(EXTENDED_VERIFY_MIN.0));
-            let edit = format!("plan edit {} --verify-deadline {extended}", plan.id);
+            let edit = format!("plan edit {} {flag} {extended}", plan.id);
             wait.help("to extend the deadline", format!("aegis-updates {edit}"))
         }
         _ => wait,
