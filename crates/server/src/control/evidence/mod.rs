@@ -16,7 +16,7 @@ use std::time::Duration;
 use aegis_updates_api::member::HostView;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::base::limits::{HEALTH_AGE_MAX, QUORUM_ACK_AGE_MAX};
+use aegis_updates_core::base::limits::{HEALTH_AGE_MAX, QUORUM_ACK_AGE_MAX, RECONNECT_GRACE};
 use aegis_updates_core::base::shared::sorted_lookup;
 use aegis_updates_core::base::version;
 use aegis_updates_core::fleet::ca_rotation::Step;
@@ -65,6 +65,8 @@ struct HostRecord {
     /// The index of the last log entry that the host reported as applied.
     applied: Option<u64>,
     unhealthy_since: Option<Instant>,
+    /// When a sample last ended a period in which the host was unreachable.
+    reconnected_at: Option<Instant>,
     /// The time and result of the leader's last probe of the database.
     last_probe: Option<(Instant, bool)>,
     /// When such a probe last succeeded.
@@ -92,14 +94,29 @@ impl SampleStore {
         now: Instant,
     ) {
         let mut samples = self.lock();
-        let record = samples_for_term(&mut samples, term, now)
-            .hosts
-            .entry(node)
-            .or_default();
+        let current = samples_for_term(&mut samples, term, now);
+        let record = current.hosts.entry(node).or_default();
+        let last_seen = record
+            .latest_sample
+            .as_ref()
+            .map_or(current.since, |(at, _)| *at);
+        if now - last_seen > HEALTH_AGE_MAX.as_duration() {
+            record.reconnected_at = Some(now);
+        }
+        // After a partition, a member can take longer than its daemon to reach its peers again.
+        // That time must not count against the release that it runs.
+        let is_reconnecting = sample.replication.is_some()
+            && sample.responds()
+            && record
+                .reconnected_at
+                .is_some_and(|at| now - at <= RECONNECT_GRACE.as_duration());
         record.unhealthy_since = if sample.healthy || sample.is_health_unknown {
             None
         } else {
-            record.unhealthy_since.or(Some(now))
+            record
+                .unhealthy_since
+                .filter(|_| !is_reconnecting)
+                .or(Some(now))
         };
         // The leader probes a database only while its host is unreachable, so a new sample
         // supersedes those results.
@@ -444,6 +461,34 @@ mod tests {
             evidence.record_sample_at(3, "a".parse().unwrap(), sample, None, at);
         }
         assert_eq!(host(&evidence, 3, later).unhealthy_for, Some(Millis(0)));
+    }
+
+    #[test]
+    fn responding_member_has_time_to_reconnect_after_a_partition() {
+        for (has_response, gap_seconds, expected_seconds) in
+            [(true, 12, 5), (true, 1, 21), (false, 12, 32)]
+        {
+            let (evidence, start) = (SampleStore::default(), Instant::now());
+            let after = |seconds| start + Duration::from_secs(seconds);
+            let leaderless = Sample {
+                has_response,
+                digest: "0".repeat(64).parse().ok(),
+                replication: Some(aegis_updates_core::fleet::view::Replication {
+                    is_leader: false,
+                    caught_up: Err("no leader".to_owned()),
+                    group: Box::default(),
+                }),
+                ..sample(false)
+            };
+            let end = gap_seconds + 20;
+            for at in [0].into_iter().chain(gap_seconds..=end).map(after) {
+                evidence.record_sample_at(3, "a".parse().unwrap(), leaderless.clone(), None, at);
+            }
+            assert_eq!(
+                host(&evidence, 3, after(end)).unhealthy_for,
+                Some(Millis::seconds(expected_seconds))
+            );
+        }
     }
 
     #[test]
