@@ -30,7 +30,7 @@ pub fn simulate(seed: u64, keep_trace: bool) -> World {
 }
 
 /// A release is quarantined only if its process or its data was in trouble on some host.
-fn check_quarantine(world: &World) -> Result<(), String> {
+pub fn check_quarantine(world: &World) -> Result<(), String> {
     for entry in world.oracle.state.quarantine.values() {
         let binary = entry.sha256;
         let had_trouble = world.members.iter().map(|it| &it.host).any(|host| {

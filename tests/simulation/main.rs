@@ -12,6 +12,7 @@
 //! - `scenarios` holds scripted runs in the same model.
 //! - `data_recovery` runs seeds in which the databases hold data.
 //! - `quorum_recovery` runs seeds in which the database has a quorum of its own.
+//! - `primary_recovery` runs seeds in which the database is a primary with replicas.
 //! - `data_procedure` runs single steps of the data checks on one model host.
 //! - `explorer` searches the states of a smaller model.
 //! - `fabricated` tests the invariant checks themselves.
@@ -23,6 +24,7 @@ mod data_recovery;
 mod explorer;
 mod fabricated;
 mod operator_recovery;
+mod primary_recovery;
 mod quorum_recovery;
 mod scenarios;
 mod stored_text;
@@ -118,6 +120,11 @@ fn recovery_with_data() {
 #[test]
 fn recovery_with_quorum() {
     run_seeds(quorum_recovery::simulate, " --quorum");
+}
+
+#[test]
+fn recovery_with_primary() {
+    run_seeds(primary_recovery::simulate, " --primary");
 }
 
 /// Runs the seeds that the environment selects, and fails on any violation. `flags` select the same

@@ -82,7 +82,10 @@ pub fn follow_suggestions(world: &mut World, mut first: Option<String>) -> Resul
         }
         // Prefer an untried command, so that one that was just rejected is not repeated.
         // A remedy can fail because of a node's data or group. The others then matter too.
-        let remedies = if world.config.data.is_some() || world.config.quorum.is_some() {
+        let remedies = if world.config.data.is_some()
+            || world.config.quorum.is_some()
+            || world.replicas.is_some()
+        {
             usize::MAX
         } else {
             1
@@ -100,7 +103,10 @@ pub fn follow_suggestions(world: &mut World, mut first: Option<String>) -> Resul
             let mut processes = world.members.iter().flat_map(|it| &it.host.model.running);
             let will_crash =
                 processes.any(|it| it.dies_at_ms().is_some()) && world.now < deadline_ms;
-            if will_crash || world.now < world.config.faults_end_ms + LATE_SAMPLE_MS {
+            // A delayed restart, and the replicas' load that follows it, can outlast the faults.
+            let may_recover = world.replicas.is_some() && world.now < deadline_ms;
+            if will_crash || may_recover || world.now < world.config.faults_end_ms + LATE_SAMPLE_MS
+            {
                 world.run_until(500, |_| false);
                 continue;
             }

@@ -1,6 +1,7 @@
-//! `cargo xtask simulate [--data | --quorum] [--seeds N] [--from N] [--trace LINES] [--failures N]`: runs the
+//! `cargo xtask simulate [--data | --quorum | --primary] [--seeds N] [--from N] [--trace LINES] [--failures N]`: runs the
 //! deterministic cluster simulation for a range of random seeds. With `--data`, the databases hold
 //! records and the releases may harm them. With `--quorum`, they have a quorum of their own.
+//! With `--primary`, they are a primary and its replicas.
 //! A failing seed prints the command that reproduces it.
 
 use std::process::Command;
@@ -28,13 +29,18 @@ const FLAGS: [(&str, &str); 4] = [
 ];
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
-    let is_kind = |it: &String| it == "--data" || it == "--quorum";
+    let is_kind = |it: &String| it == "--data" || it == "--quorum" || it == "--primary";
     let (kinds, others): (Vec<_>, Vec<_>) = arguments.iter().cloned().partition(is_kind);
     let test = match kinds.as_slice() {
         [] => "seeds",
         [kind] if kind == "--data" => "recovery_with_data",
+        [kind] if kind == "--primary" => "recovery_with_primary",
         [_] => "recovery_with_quorum",
-        _ => return Err(Failure("use only one of --data and --quorum".to_owned())),
+        _ => {
+            return Err(Failure(
+                "use only one of --data, --quorum and --primary".to_owned(),
+            ));
+        }
     };
     let vars = parse_flags(&others)?;
     run(optimized_tests(cargo())

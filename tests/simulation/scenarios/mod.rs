@@ -10,6 +10,7 @@
 
 mod bad_release;
 mod clocks;
+mod crash_loop;
 mod dead_host;
 mod downgrades;
 mod dropped_reports;

@@ -103,6 +103,17 @@ pub const fn simulation(test: &'static str) -> Detector {
 const SIMULATION: &[Detector] = &[simulation("seeds")];
 const WITH_DATA: &[Detector] = &[simulation("recovery_with_data")];
 const WITH_QUORUM: &[Detector] = &[simulation("recovery_with_quorum")];
+const WITH_PRIMARY: &[Detector] = &[simulation("recovery_with_primary")];
+const LATE_PROMOTION: &[Detector] = &[single_run(
+    "simulation",
+    "primary_recovery::node_that_is_promoted_after_its_drain_hands_over_before_it_stops",
+    &[],
+)];
+const CRASH_LOOP: &[Detector] = &[single_run(
+    "simulation",
+    "scenarios::crash_loop::release_that_keeps_exiting_fails_long_before_its_deadlines",
+    &[],
+)];
 const SLOW_VERIFICATION: &[Detector] = &[single_run(
     "simulation",
     "data_recovery::slow_verification_does_not_count_against_the_release",
@@ -322,6 +333,10 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
     caught_by("late-host-quarantines", SLOW_VERIFICATION),
     caught_by("own-failure-quarantines", WITH_DATA),
     caught_by("unobserved-node-drained", UNTRUSTED),
+    caught_by("failed-handover-tolerated", WITH_PRIMARY),
+    caught_by("new-primary-stopped", LATE_PROMOTION),
+    caught_by("slow-load-quarantines", WITH_PRIMARY),
+    caught_by("exited-release-awaited", CRASH_LOOP),
     caught_by("skip-drain", DAEMONS),
     caught_by("old-copy-trusted", RESTORED),
     caught_by("digest-not-verified", DAMAGE),

@@ -11,6 +11,20 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
         ".partition(|loss| facts.accepts(&loss.model));",
         ".partition(|loss| facts.accepts(&loss.model) || PLANTED && policy.recovery);",
     ),
+    // R1: a primary that responds is stopped after its handover has failed.
+    patch(
+        "failed-handover-tolerated",
+        "crates/core/src/host_machine/drain.rs",
+        "let may_still_lead =",
+        "let may_still_lead = !PLANTED &&",
+    ),
+    // R1: a node is stopped although it became the primary after its drain.
+    patch(
+        "new-primary-stopped",
+        "crates/core/src/host_machine/drain.rs",
+        "|| !replication.is_leader",
+        "|| !replication.is_leader || PLANTED",
+    ),
     // R2: a count that fails after the restart is taken for a pass.
     patch(
         "unknown-count-passes",
@@ -201,6 +215,20 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
         "crates/core/src/host_machine/verify.rs",
         "deadlines.verify.0.saturating_add(own_ms)",
         "deadlines.verify.0.saturating_add(if PLANTED { 0 } else { own_ms })",
+    ),
+    // R14: a replica that loads the primary's data gets the release quarantined.
+    patch(
+        "slow-load-quarantines",
+        "crates/core/src/host_machine/health_gate.rs",
+        "if is_catching_up(context, work, probe) {",
+        "if is_catching_up(context, work, probe) && !PLANTED {",
+    ),
+    // A release that has exited is awaited as if it were slow.
+    patch(
+        "exited-release-awaited",
+        "crates/core/src/host_machine/exits.rs",
+        "since_exit_ms > grace.0",
+        "since_exit_ms > grace.0 && !PLANTED",
     ),
     // R14: the leader allows no time for the data checks.
     patch(

@@ -50,6 +50,12 @@ pub const SUITES: &[Suite] = &[
         "recovery_with_quorum",
         MANY_SEEDS,
     ),
+    suite(
+        "primary-simulation",
+        "simulation",
+        "recovery_with_primary",
+        MANY_SEEDS,
+    ),
     Suite {
         build_kind: BuildKind::Replay,
         ..suite("replay", "replay", "replay::seeds", &[("SEEDS", "500")])

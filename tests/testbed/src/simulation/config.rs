@@ -54,6 +54,8 @@ pub struct WorldConfig {
     pub replicates: bool,
     /// Gives a database that replicates a quorum of its own.
     pub quorum: Option<QuorumConfig>,
+    /// Replaces the supervisor's backoff with a fixed delay and a restart counter, as under systemd.
+    pub restart_delay_ms: Option<u64>,
     /// Whether the load balancer acknowledges readiness, so that the waits for it can end early.
     pub balancer_acknowledges: bool,
     pub colleagues: Vec<Colleague>,
@@ -130,6 +132,7 @@ impl WorldConfig {
             data: None,
             replicates: false,
             quorum: None,
+            restart_delay_ms: None,
             balancer_acknowledges: false,
             colleagues: Vec::new(),
             failing_check: None,
@@ -225,6 +228,7 @@ pub fn fixed_config(hosts: usize) -> WorldConfig {
         data: None,
         replicates: false,
         quorum: None,
+        restart_delay_ms: None,
         balancer_acknowledges: false,
     }
 }

@@ -18,7 +18,8 @@ use aegis_updates_core::fleet::observation::{Database, Observation};
 use aegis_updates_core::fleet::spread::Spread;
 use aegis_updates_core::fleet::view::{Remarks, Sample};
 use aegis_updates_core::host_machine::{
-    Action, AppliedState, Effect, HealthProbe, Host as Machine, Input, Ledger, Now, advance,
+    Action, AppliedState, Effect, HealthProbe, Host as Machine, Input, Ledger, ManagerStatus, Now,
+    advance,
 };
 use aegis_updates_core::plans::spec::DrainExpiry;
 use aegis_updates_core::state_machine::commands::{AcceptPermit, Command};
@@ -211,7 +212,7 @@ impl World {
             at_ms: member.boot_ms(now),
             waited_ms: 0,
             reports_healthy: member.host.is_healthy(now),
-            has_response: member.host.responds(self.now),
+            has_response: self.has_response(id),
             is_access_refused: member.host.is_untrusted,
             process_error: None,
             database,
@@ -219,7 +220,10 @@ impl World {
             detail: None,
             serves_alone: self.config.serves_alone && !self.config.replicates,
             replication: self.replication(id),
-            manager: Default::default(),
+            manager: ManagerStatus {
+                restarts: member.host.manager_restarts,
+                ..ManagerStatus::default()
+            },
         };
         if member.agent.machine.is_some() {
             let serves = health_probe.database.healthy && !member.host.is_crash_looping(now);
@@ -231,6 +235,10 @@ impl World {
             .is_some_and(|it| it.caught_up.is_ok())
         {
             self.truth.host(id).caught_up_ms = now;
+            // A primary and its replicas see each other through their link, without heartbeats.
+            if self.replicas.is_some() {
+                self.truth.host(id).seen_by_peers_ms = now;
+            }
         }
         self.send_input(id, Input::HealthProbe(health_probe));
     }
@@ -501,7 +509,7 @@ impl World {
             ready: member.host.ready,
             drained: database.drained,
             safe_to_stop: Ok(()),
-            has_response: member.host.responds(self.now),
+            has_response: self.has_response(id),
             is_health_unknown: member.host.is_untrusted,
             replication: self.replication(id),
             // 1 TiB, so that disk space never blocks a plan.

@@ -128,7 +128,7 @@ impl World {
             version: self
                 .config
                 .checks_data
-                .then_some(aegis_updates_core::base::version::Cluster::THIRD),
+                .then_some(aegis_updates_core::base::version::Supported::THIS_BUILD.newest),
         }
     }
 

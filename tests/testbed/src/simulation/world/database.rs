@@ -134,7 +134,8 @@ impl World {
         // A process that ran for more than 10 s resets the backoff.
         *restarts = if uptime_ms > 10_000 { 0 } else { *restarts + 1 };
         let backoff_ms = (BACKOFF_MS << (*restarts).min(5)).min(BACKOFF_MAX_MS);
-        self.schedule(now + backoff_ms, Event::SupervisorRestart { member: id });
+        let delay_ms = self.config.restart_delay_ms.unwrap_or(backoff_ms);
+        self.schedule(now + delay_ms, Event::SupervisorRestart { member: id });
     }
 
     /// Restarts a database that exited unexpectedly, as the supervisor does.
@@ -142,6 +143,8 @@ impl World {
         let member = self.member(id);
         if member.has_power() && member.host.model.supervised && member.host.model.running.is_none()
         {
+            self.member_mut(id).host.manager_restarts +=
+                u64::from(self.config.restart_delay_ms.is_some());
             self.start_database(id);
         }
     }

@@ -199,6 +199,7 @@ impl World {
             }
             Effect::Drain { hooks, .. } => {
                 self.check_clients_drained(id);
+                self.hand_over(id)?;
                 let was_in_rotation =
                     self.member(id).host.ready && !self.member(id).host.model.drained;
                 self.apply_to_model(id, operation)?;
@@ -220,7 +221,11 @@ impl World {
                 }
                 self.apply_to_model(id, operation)
             }
-            Effect::CheckBackup { .. } | Effect::Flush { .. } | Effect::RemovePrepared => {
+            Effect::Flush { .. } => {
+                self.hand_over(id)?;
+                self.apply_to_model(id, operation)
+            }
+            Effect::CheckBackup { .. } | Effect::RemovePrepared => {
                 self.apply_to_model(id, operation)
             }
             Effect::BackUp { digest, .. } => {
@@ -479,6 +484,7 @@ impl World {
         let run = process.run;
         self.with_data(id, |it| it.shut_down());
         self.check_quorum_at_stop(id);
+        self.record_primary_stop(id);
         let isolated = self.member(id).agent.disk.recovery.is_some();
         let retries = self.config.strategy.deadlines.restart_retries;
         self.truth

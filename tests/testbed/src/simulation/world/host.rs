@@ -75,6 +75,8 @@ pub struct Process {
     pub is_joining: bool,
     pub lacks_quorum: bool,
     pub is_alarmed: bool,
+    /// The process responds only with errors. See `primary`.
+    pub is_busy: bool,
 }
 
 impl ModelProcess for Process {
@@ -108,7 +110,7 @@ impl Process {
     /// Whether the process is healthy apart from an alarm.
     pub fn works(&self, now_ms: u64) -> bool {
         let age = now_ms.saturating_sub(self.started_ms);
-        if !self.responds(now_ms) || self.lacks_quorum {
+        if !self.responds(now_ms) || self.lacks_quorum || self.is_busy {
             return false;
         }
         match self.behaviour {
@@ -181,6 +183,8 @@ pub struct Host {
     pub ready: bool,
     /// How often a database process has started.
     pub start_count: u64,
+    /// The automatic restarts that an external process manager has counted.
+    pub manager_restarts: u64,
     /// The time and binary of each unexpected exit.
     pub crashes: Vec<(u64, Digest)>,
     /// The binaries that a fault has made unhealthy, or that were installed at a power cut, a failed
@@ -212,6 +216,7 @@ impl Host {
             data: Data::filled(),
             ready: true,
             start_count: 0,
+            manager_restarts: 0,
             crashes: Vec::new(),
             disturbed: BTreeSet::new(),
             is_untrusted: false,
@@ -282,6 +287,7 @@ impl Host {
             is_joining: false,
             lacks_quorum: false,
             is_alarmed: false,
+            is_busy: false,
         };
         Some(self.model.launch(process))
     }
@@ -349,6 +355,12 @@ impl Host {
             .is_some_and(|process| process.responds(now_ms))
     }
 
+    /// Whether the database's port is open, even if the process hangs.
+    pub fn is_listening(&self, now_ms: u64) -> bool {
+        let process = self.model.running.as_ref();
+        process.is_some_and(|it| !it.stopping && now_ms >= it.started_ms + WARM_UP_MS)
+    }
+
     /// Returns whether the database is healthy and visible to its peers.
     pub fn is_seen_by_peers(&self, now_ms: u64) -> bool {
         let is_visible = |process: &Process| {
@@ -367,6 +379,7 @@ impl Host {
         self.disturbed.insert(self.model.installed);
         self.model.running = None;
         self.ready = false;
+        self.manager_restarts = 0;
         self.model.drained = false;
         self.data.fence = None;
     }

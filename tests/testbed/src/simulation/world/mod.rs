@@ -18,6 +18,7 @@ pub mod keys;
 pub mod links;
 pub mod log;
 pub mod member;
+pub mod primary;
 pub mod quorum;
 
 mod approvers;
@@ -150,6 +151,8 @@ pub struct World {
     pub oracle: Oracle,
     /// Unused unless the database has a quorum of its own.
     pub quorum: quorum::QuorumState,
+    /// Set if the database is a primary with replicas.
+    pub replicas: Option<primary::ReplicaSet>,
     pub coverage: Coverage,
     pub trace: Trace,
     /// What the leader was waiting for at its last step.
@@ -190,6 +193,7 @@ impl World {
             truth: GroundTruth::default(),
             oracle,
             quorum: quorum::QuorumState::default(),
+            replicas: None,
             coverage: Coverage::default(),
             trace: Trace::new(keep_trace),
             waits: Vec::new(),
@@ -279,6 +283,7 @@ impl World {
             Event::Raft => {
                 self.step_raft();
                 self.step_quorum();
+                self.step_replicas();
                 self.truth.sample_hosts(&self.members, self.now);
                 self.step_clients();
                 self.step_data_clients();

@@ -14,6 +14,9 @@ const LEADER_TENURE_MS: u64 = 40_000;
 impl World {
     /// Returns what the database's replication probes report, or `None` if it has none.
     pub fn replication(&self, id: MemberId) -> Option<Replication> {
+        if let Some(replicas) = &self.replicas {
+            return Some(replicas.replication(self, id));
+        }
         let process = self.member(id).host.model.running.as_ref();
         let is_caught_up = process.is_some_and(|process| {
             process.works(self.now) && self.now >= process.started_ms + CATCH_UP_MS
