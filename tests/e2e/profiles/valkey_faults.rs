@@ -53,17 +53,19 @@ async fn primary_that_refuses_the_probes_is_not_stopped() {
     let mut client = TcpStream::connect(format!("{}:{}", ip(0), valkey::port(0)))
         .await
         .unwrap();
-    client
-        .write_all(b"CONFIG SET maxclients 3\r\n")
-        .await
-        .unwrap();
-    assert_eq!(client.read_u8().await.unwrap(), b'+');
-    lab.wait_for_status(|it| it.describe().contains("database_down"))
-        .await;
-
-    let restart = lab.run("restart --nodes n1", "").await;
-    assert_ne!(restart.exit_code, 0);
-    assert!(!restart.is_rejected(), "the plan must reach the handover");
+    // A plan does not start with an unhealthy primary, so the fault follows the first replica.
+    let refuse_probes = async {
+        wait_for_line(1, "INFO", &format!("valkey_version:{NEW}")).await;
+        wait_for_line(1, "INFO", "master_link_status:up").await;
+        client
+            .write_all(b"CONFIG SET maxclients 3\r\n")
+            .await
+            .unwrap();
+        assert_eq!(client.read_u8().await.unwrap(), b'+');
+    };
+    let line = format!("roll {NEW} {}", source_flags(&lab.publish(SERVER, NEW)));
+    let (roll, ()) = tokio::join!(lab.run(&line, ""), refuse_probes);
+    assert_ne!(roll.exit_code, 0);
     client
         .write_all(b"CONFIG SET maxclients 100\r\n")
         .await
