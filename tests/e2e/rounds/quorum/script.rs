@@ -94,7 +94,8 @@ impl Script {
             interruption: random.percent(25).then_some(interruption),
             action: random.percent(55).then_some(action),
         };
-        if random.percent(50) {
+        // Outdated credentials matter most with a good release, which they could get quarantined.
+        if random.percent(if reports_wrong_version { 25 } else { 80 }) {
             script.faults.push(choose_renewal(random, stops));
         }
         if script.has_fault(FaultKind::ChangedPassword) {
