@@ -62,7 +62,7 @@ pub fn predict(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
     cautions.extend(
         nodes_to_update
             .clone()
-            .filter_map(|it| handover::announcement(view, &it.node, strategy.hard_fork)),
+            .filter_map(|it| handover::announcement(state, view, &it.node, strategy.hard_fork)),
     );
     Preview {
         handoff_to: target

@@ -56,12 +56,21 @@ fn is_unverified(state: &State, node: &Node) -> bool {
 }
 
 /// Returns the warning for a plan that disrupts `name`, if that node would have to hand over.
-pub fn announcement(view: &ClusterView, name: &NodeName, is_hard_fork: bool) -> Option<String> {
-    let host = view.hosts.get(name).filter(|it| it.leads_database())?;
+pub fn announcement(
+    state: &State,
+    view: &ClusterView,
+    name: &NodeName,
+    is_hard_fork: bool,
+) -> Option<String> {
+    // The plan starts after a pending hand-back.
+    let returning = returning_leader(state, view);
+    let will_lead = |host: &&Host| returning.map_or_else(|| host.leads_database(), |it| it == name);
+    let host = view.hosts.get(name).filter(will_lead)?;
     let handover = host.fresh_sample()?.group()?.handover.as_ref()?;
     let consequence = if is_hard_fork {
         "a hard fork restarts it without a handover, so its replicas also lose whatever it has not saved"
-    } else if handover.hands_back && handover.standing == Standing::Leader {
+    } else if returning.is_some() || (handover.hands_back && handover.standing == Standing::Leader)
+    {
         "writes move to a replica when it is drained, and move back just after the plan ends; clients that know only its address cannot write meanwhile"
     } else {
         "writes move to a replica when it is drained, and this plan does not move them back; clients that know only its address can then no longer write"
@@ -72,13 +81,18 @@ pub fn announcement(view: &ClusterView, name: &NodeName, is_hard_fork: bool) -> 
 /// Returns the hand-back that a plan must wait for, so that it does not stop either of the two nodes.
 /// The host limits that wait. The repair of an unhealthy node is not delayed.
 pub(super) fn pending_hand_back(state: &State, view: &ClusterView) -> Option<Wait> {
+    let name = returning_leader(state, view)?;
+    let detail = format!("{name} is becoming the database's primary again");
+    Some(Wait::transient(HAND_BACK_CODE, name, detail))
+}
+
+fn returning_leader<'a>(state: &State, view: &'a ClusterView) -> Option<&'a NodeName> {
     let (name, _) = reports(view).find(|(name, handover)| {
         handover.stuck.is_none()
             && handover.standing.is_hand_back_due(&state.active_plan_ids())
             && view.hosts.get(*name).and_then(Host::fresh_health) == Some(true)
     })?;
-    let detail = format!("{name} is becoming the database's primary again");
-    Some(Wait::transient(HAND_BACK_CODE, name, detail))
+    Some(name)
 }
 
 /// Returns the unfinished and failed transfers. An active plan reports a pending hand-back itself.

@@ -147,10 +147,13 @@ fn plan_waits_for_an_earlier_hand_back_until_it_fails() {
 #[test]
 fn only_a_required_handover_is_announced() {
     let mut fixture = replicated();
-    assert_eq!(handover::announcement(&fixture.view, &name(2), false), None);
+    let text = |it: &Fixture, node| handover::announcement(&it.state, &it.view, &name(node), false);
+    assert_eq!(text(&fixture, 2), None);
     set_standing(&mut fixture, 2, Standing::Leader);
-    let text = handover::announcement(&fixture.view, &name(2), false);
-    assert!(text.unwrap().contains("move back"));
+    assert!(text(&fixture, 2).unwrap().contains("move back"));
+    set_standing(&mut fixture, 3, Standing::Lent { plan: PlanId(0) });
+    assert_eq!(text(&fixture, 2), None);
+    assert!(text(&fixture, 3).unwrap().contains("move back"));
 }
 
 #[test]
