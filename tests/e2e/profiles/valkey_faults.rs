@@ -113,7 +113,6 @@ async fn crashed_primary_is_held_until_the_advice_is_followed() {
     run_tool("kill", &["-KILL", &primary_pid().await]);
     lab.wait_for_status(|it| it.describe().contains(HELD)).await;
     let status = Status::read(&lab.hosts).await.describe();
-    assert_ne!(lab.run("restart --nodes n1", "").await.exit_code, 0);
     assert_eq!(call(0, "PING").await, None);
 
     let (_, advice) = status.split_once("To keep the data").unwrap();
@@ -127,6 +126,48 @@ async fn crashed_primary_is_held_until_the_advice_is_followed() {
     }
     wait_for_line(0, "INFO", "master_link_status:up").await;
     wait_for_keys().await;
+}
+
+#[tokio::test]
+#[ignore = "needs real databases: `cargo xtask suites profiles`"]
+async fn plan_does_not_start_a_crashed_primary_under_an_external_manager() {
+    let Some(lab) =
+        isolate("valkey_faults::plan_does_not_start_a_crashed_primary_under_an_external_manager")
+            .await
+    else {
+        return;
+    };
+    valkey::install(&lab, 0);
+    valkey::configure(
+        &lab,
+        0,
+        &format!("daemonize yes\npidfile {}", lab.path(0, "pid")),
+    );
+    let (server, config) = (lab.path(0, SERVER), lab.path(0, "valkey.conf"));
+    run_tool(&server, &[&config]);
+    let ping = format!("valkey-cli -e -h {} -p {} PING", ip(0), valkey::port(0));
+    lab.set(0, "database.manager", "command");
+    lab.set(0, "database.user", "root");
+    lab.set(0, "database.arguments", Vec::<String>::new());
+    lab.set(0, "database.commands.start", vec![server, config]);
+    lab.set(
+        0,
+        "database.commands.status",
+        Vec::from_iter(ping.split(' ')),
+    );
+    wait_for_line(0, "PING", "PONG").await;
+    valkey::start(&lab).await;
+    fill().await;
+
+    run_tool("kill", &["-KILL", &primary_pid().await]);
+    lab.wait_for_status(|it| it.describe().contains(HELD)).await;
+    let source = source_flags(&lab.publish(SERVER, NEW));
+    let roll = lab
+        .run(&format!("roll {NEW} {source} --nodes n1"), "")
+        .await;
+    assert!(!roll.is_rejected(), "the plan must reach the start");
+    assert_eq!(call(0, "PING").await, None);
+    assert_eq!(call(1, "DBSIZE").await, Some(KEYS.to_string()));
 }
 
 async fn start(lab: &Lab, settings: &str) {

@@ -20,6 +20,7 @@ mod multi_file;
 mod probes;
 mod process;
 mod pruning;
+mod restart_guard;
 mod traffic;
 
 use std::collections::BTreeSet;
@@ -52,7 +53,7 @@ use crate::process::lock::ExecutorLock;
 use crate::process::{self as manager, ProcessManager};
 use crate::protection::Protector;
 use crate::storage::files::{self, run_blocking};
-use crate::supervisor::RoleRecorder;
+use crate::supervisor::{LeaderGuard, RoleRecorder};
 use crate::system::background;
 use crate::trust::Keyring;
 
@@ -74,6 +75,7 @@ pub struct Executor {
     crashes: crashes::CrashTracker,
     handovers: handover::Handovers,
     role_recorder: RoleRecorder,
+    leader_guard: Mutex<LeaderGuard>,
     /// The copy of the new binary that waits next to the install path, if this daemon has verified
     /// it. The mutex also serializes all work on those files.
     prepared_binary: Arc<Mutex<Option<Prepared>>>,
@@ -112,7 +114,13 @@ impl Executor {
         paths: HostPaths,
         lock: ExecutorLock,
     ) -> Self {
+        let guard_adapter = adapter.clone();
+        let leader_guard = LeaderGuard::new(
+            ledger.supervisor_dir(),
+            Arc::new(move || Ok(guard_adapter.clone())),
+        );
         Self {
+            leader_guard: Mutex::new(leader_guard),
             role_recorder: RoleRecorder::new(ledger.supervisor_dir()),
             handovers: handover::Handovers::new(ledger.sibling("handover.json")),
             ledger,
@@ -271,7 +279,7 @@ impl HostEffects for Executor {
     fn probe(&self, drained: bool, timeout: Millis) -> BoxFuture<'_, HealthProbe> {
         Box::pin(async move {
             let probe = self.probe_database(drained, timeout).await;
-            if matches!(&*self.adapter, Adapter::Http(http) if http.has_restart_guard()) {
+            if self.has_restart_guard() {
                 self.role_recorder.record(&probe, self.link.peers()).await;
             }
             self.with_handover(probe)

@@ -188,6 +188,10 @@ impl Executor {
             .filter(|_| probe.reports_healthy);
         let artifacts = self.paths.artifacts.clone();
         let space = run_blocking(move || free_space(&artifacts)).await;
+        let hold = match probe.process {
+            None => self.crashed_leader_hold().await,
+            Some(_) => None,
+        };
         let replication = probe.replication.as_ref().filter(|_| healthy);
         let lag = replication.and_then(|replication| replication.caught_up.as_ref().err());
         Sample {
@@ -209,8 +213,9 @@ impl Executor {
                     let detail = probe.detail.as_ref()?;
                     let mut parts = vec![detail.clone()];
                     parts.extend(probe.manager.failure.clone());
+                    parts.extend(hold.clone());
                     // During a step or a start lock, the daemon starts the database itself.
-                    if ledger.step().is_none() && detail != LOCKED_DETAIL {
+                    if hold.is_none() && ledger.step().is_none() && detail != LOCKED_DETAIL {
                         parts.extend(self.process.start_advice());
                     }
                     Some(parts.join("; "))
@@ -230,6 +235,7 @@ impl Executor {
                     .or(lag.map(|why| format!("the database is not known to be caught up: {why}")))
                     .or(probe.manager.drift.clone())
                     .or(probe.manager.problem.clone())
+                    .or(hold)
                     .or_else(|| self.hook_runner.problem(ledger.step()))
                     .or_else(|| switch.stale_poll_warning()),
                 rehearsal: self.protector.as_ref().and_then(Protector::last_rehearsal),

@@ -24,11 +24,13 @@ impl Executor {
         fail_point("stop.before");
         self.crashes.begin_restart();
         let stays_down = self.hold_start().await? || stays_down;
+        self.release_restart_guard().await;
         let stopped = self
             .process
             .stop(time_limit.as_duration(), stays_down)
             .await;
         if let Err(error) = stopped {
+            self.role_recorder.invalidate().await;
             let is_still_running = matches!(error, Error::StillStopping { .. });
             let mut failure = process_failure(error);
             if is_still_running && let Some(hint) = self.explain_slow_exit().await {
@@ -70,6 +72,10 @@ impl Executor {
         unlocked.map_err(|error| process_failure(Error::Io(error)))?;
         let installed = self.digests.cached_at(self.paths.install.program(), digest);
         self.process.set_installed_digest(installed);
+        if let Some(why) = self.crashed_leader_hold().await {
+            self.crashes.end_restart(None);
+            return Err(process_failure(Error::NotAllowed { why }));
+        }
         let started_at = Instant::now();
         let started = async {
             let identity = self.process.start(*digest, launch_config).await?;

@@ -43,6 +43,11 @@ impl RoleRecorder {
         }
     }
 
+    /// Makes the next probe write the file again.
+    pub(crate) async fn invalidate(&self) {
+        *self.written.lock().await = None;
+    }
+
     /// Records the role that `probe` found. An unknown role changes nothing.
     pub(crate) async fn record(&self, probe: &HealthProbe, peers: Vec<Peer>) {
         let (Some(process), Some(role)) = (probe.process, &probe.replication) else {
@@ -66,15 +71,15 @@ impl RoleRecorder {
     }
 }
 
-/// The supervisor's side, which reads the file.
-pub(super) struct LeaderGuard {
+/// Reads the file before a start: in the supervisor, or in the daemon under another process manager.
+pub(crate) struct LeaderGuard {
     path: PathBuf,
     load_adapter: AdapterLoader,
     is_held: bool,
 }
 
 impl LeaderGuard {
-    pub(super) fn new(supervisor_dir: &Path, load_adapter: AdapterLoader) -> Self {
+    pub(crate) fn new(supervisor_dir: &Path, load_adapter: AdapterLoader) -> Self {
         Self {
             path: supervisor_dir.join(FILE_NAME),
             load_adapter,
@@ -82,12 +87,12 @@ impl LeaderGuard {
         }
     }
 
-    pub(super) const fn is_held(&self) -> bool {
+    pub(crate) const fn is_held(&self) -> bool {
         self.is_held
     }
 
     /// Allows the start after a planned stop. The file may predate the plan's handover.
-    pub(super) async fn release(&self) {
+    pub(crate) async fn release(&self) {
         let path = self.path.clone();
         if let Err(error) = run_blocking(move || files::remove_durably(&path)).await {
             tracing::warn!(%error, "failed to remove the record of the database's role");
@@ -95,7 +100,7 @@ impl LeaderGuard {
     }
 
     /// Explains why the database must not start, and what to do instead.
-    pub(super) async fn check(&mut self) -> Option<String> {
+    pub(crate) async fn check(&mut self) -> Option<String> {
         let remove = format!("`rm {}`", shell_quote(&self.path.to_string_lossy()));
         let way_out = self
             .way_out(&remove)

@@ -35,7 +35,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 pub use self::event_loop::SettingsLoader;
 pub use self::leader_guard::AdapterLoader;
-pub(crate) use self::leader_guard::RoleRecorder;
+pub(crate) use self::leader_guard::{LeaderGuard, RoleRecorder};
 pub use self::manager::BuiltinManager;
 #[cfg(feature = "testing")]
 pub use self::protocol::DesiredState;

@@ -19,7 +19,7 @@ pub(super) async fn warnings(config: &Config, pid: Option<u32>) -> Vec<String> {
     {
         warnings.push(format!(
             "if the process manager restarts a crashed primary, its replicas replace their data with what it last \
-             saved. Have the database persist every write, or {fix}"
+             saved. Have the database persist every write. Otherwise drain the node before each reboot, and {fix}"
         ));
     }
     warnings

@@ -42,7 +42,7 @@ pub struct Settings {
     /// Whether the node that led before a plan takes the leadership back when the plan ends.
     #[serde(default)]
     pub hand_back: bool,
-    /// Keeps the built-in supervisor from restarting a crashed leader while a peer has data.
+    /// Keeps aegis-updates from restarting a crashed leader while a peer has data.
     pub restart_guard: Option<RestartGuard>,
     /// Warns if the leader refuses writes while one follower is down.
     pub min_followers: Option<MinFollowers>,
