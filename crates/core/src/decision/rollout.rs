@@ -181,6 +181,7 @@ fn unexpected_health_error(
     let is_normal = match step {
         Some(Step::Rejoining | Step::Soaking) => false,
         Some(Step::Verifying) => !has_crashed && for_ms < half_timeout_ms.min(TYPICAL_START.0),
+        Some(Step::Restarting) if has_crashed => false,
         _ => for_ms < half_timeout_ms,
     };
     (!sample.healthy && !is_outdated && !is_normal).then_some(error)

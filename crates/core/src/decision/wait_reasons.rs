@@ -124,7 +124,10 @@ pub fn describe_step(step: Option<Step>) -> &'static str {
 /// `health_error` is the database's last failed health response. It is shown only in steps in which
 /// the database should be healthy.
 pub fn host_working(node: &NodeName, step: Option<Step>, health_error: Option<&str>) -> Wait {
-    let detail = match health_error.filter(|_| step >= Some(Step::Verifying)) {
+    let detail = match health_error.filter(|_| step >= Some(Step::Restarting)) {
+        Some(health_error) if step == Some(Step::Restarting) => {
+            format!("{node} is restarting: {health_error}")
+        }
         Some(health_error) => {
             format!("{node} has restarted but is not healthy yet: {health_error}")
         }

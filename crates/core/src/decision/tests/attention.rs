@@ -90,6 +90,15 @@ fn skip_is_suggested_only_if_it_unblocks_plan() {
 }
 
 #[test]
+fn explain_shows_an_exit_during_the_restart() {
+    let mut fixture = in_step(Step::Restarting);
+    fixture.set_unhealthy(2, 1_000);
+    let error = "it last ended with signal 6; last log lines: «panic»";
+    set_health_error(&mut fixture, 2, error);
+    assert!(single_wait(&fixture).detail.ends_with(error));
+}
+
+#[test]
 fn explain_shows_health_error_and_rollback_deadline() {
     let mut fixture = in_step(Step::Verifying);
     fixture.set_unhealthy(2, 20_000);
