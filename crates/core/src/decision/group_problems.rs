@@ -19,6 +19,7 @@ const LEADER_OVERLAP_MAX: Millis = Millis::seconds(10);
 /// Blocks an update while the group has such a problem. Restarts, rollbacks and the update of a
 /// database that is down proceed, because they may be the remedy.
 pub fn check(view: &ClusterView, plan: &Plan, candidate: &Node) -> Result<(), BlockedGate> {
+    handover::check_hard_fork(view, plan)?;
     if !plan.is_update()
         || view
             .fresh_sample(&candidate.name)

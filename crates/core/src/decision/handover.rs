@@ -7,6 +7,8 @@ use crate::base::ids::NodeName;
 use crate::fleet::handover::{Handover, HandoverFacts, Standing};
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host};
+use crate::plans::gates::{BlockedGate, Gate};
+use crate::plans::plan::Plan;
 use crate::plans::progress::Status;
 use crate::state_machine::state::State;
 
@@ -67,7 +69,9 @@ pub fn announcement(
     let will_lead = |host: &&Host| returning.map_or_else(|| host.leads_database(), |it| it == name);
     let host = view.hosts.get(name).filter(will_lead)?;
     let handover = host.fresh_sample()?.group()?.handover.as_ref()?;
-    let consequence = if is_hard_fork {
+    let consequence = if handover.is_alone {
+        "this cluster has no other node to hand over to, so if it restarts, any replicas also lose whatever it has not saved; join their hosts first"
+    } else if is_hard_fork {
         "a hard fork restarts it without a handover, so its replicas also lose whatever it has not saved"
     } else if returning.is_some() || (handover.hands_back && handover.standing == Standing::Leader)
     {
@@ -76,6 +80,20 @@ pub fn announcement(
         "writes move to a replica when it is drained, and this plan does not move them back; clients that know only its address can then no longer write"
     };
     Some(format!("{name}{ANNOUNCEMENT_MARKER}{consequence}"))
+}
+
+/// Blocks a hard fork, which would stop the leader together with every possible successor. The
+/// rollback of an earlier one proceeds, because it has no other form.
+pub(super) fn check_hard_fork(view: &ClusterView, plan: &Plan) -> Result<(), BlockedGate> {
+    if plan.strategy.hard_fork
+        && !plan.is_rollback_plan()
+        && reports(view).any(|(_, it)| !it.is_alone)
+    {
+        let detail = "a hard fork would restart the database's primary without a handover, and its \
+                      replicas would lose whatever it has not saved; use a plan without --hard-fork";
+        return Err(BlockedGate::new(Gate::SafeToStop, detail.to_owned()));
+    }
+    Ok(())
 }
 
 /// Returns the hand-back that a plan must wait for, so that it does not stop either of the two nodes.

@@ -15,6 +15,8 @@ use crate::base::ids::PlanId;
 pub struct Handover {
     /// The `hand_back` setting.
     pub hands_back: bool,
+    /// The cluster has no other node to hand over to.
+    pub is_alone: bool,
     pub standing: Standing,
     /// Why a transfer could be neither completed nor aborted.
     pub stuck: Option<String>,

@@ -234,7 +234,10 @@ pub(super) fn revert_if_recovered(context: &mut StepContext, work: &Work) -> Opt
 /// during the drain, or have been promoted since. The next grant repeats the drain.
 pub(super) fn revert_if_leading(context: &mut StepContext, work: &Work) -> Option<Flow> {
     let replication = context.memory.probe.as_ref()?.replication.as_ref()?;
-    if work.intent.hard_fork || !replication.is_leader || replication.group.handover.is_none() {
+    if work.intent.hard_fork
+        || !replication.is_leader
+        || replication.group.handover.as_ref()?.is_alone
+    {
         return None;
     }
     // An older probe may precede the handover.

@@ -177,3 +177,36 @@ fn node_that_was_skipped_during_its_update_does_not_lead_again() {
         );
     }
 }
+
+#[test]
+fn hard_fork_is_blocked_if_a_handover_is_required() {
+    let mut fixture = replicated();
+    fixture.plan().strategy.hard_fork = true;
+    let (plan, node) = (fixture.plan().clone(), fixture.node(3).clone());
+    let is_blocked = |it: &Fixture| {
+        let blocked = gates::for_update(&it.state, &it.view, &plan, &node);
+        blocked
+            .iter()
+            .any(|gate| gate.detail.contains("without a handover"))
+    };
+    assert!(!is_blocked(&fixture));
+    set_standing(&mut fixture, 2, Standing::Leader);
+    assert!(is_blocked(&fixture));
+}
+
+#[test]
+fn primary_without_peers_gets_a_warning() {
+    let mut fixture = Fixture::with_nodes(1);
+    let mut replication = Replication {
+        group: Box::default(),
+        is_leader: true,
+        caught_up: Ok(()),
+    };
+    replication.group.handover = Some(Handover {
+        is_alone: true,
+        ..Handover::default()
+    });
+    report(&mut fixture, 1, Some(replication));
+    let text = handover::announcement(&fixture.state, &fixture.view, &name(1), false);
+    assert!(text.unwrap().contains("no other node"));
+}

@@ -101,14 +101,14 @@ impl Executor {
         Box::pin(tracker.hand_over(&context, time_limit.min(ABORT_AFTER))).await
     }
 
-    /// Adds the state of the handover to `probe`. A node without peers has none.
+    /// Adds the state of the handover to `probe`.
     pub(super) fn with_handover(&self, mut probe: HealthProbe) -> HealthProbe {
         if let Some((http, replication)) =
             required_by(&self.adapter).zip(probe.replication.as_mut())
-            && !self.link.peers().is_empty()
         {
             replication.group.handover = Some(Handover {
                 hands_back: http.hands_back(),
+                is_alone: self.link.peers().is_empty(),
                 ..self.handovers.report.borrow().clone()
             });
         }
