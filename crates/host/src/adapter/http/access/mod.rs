@@ -172,8 +172,14 @@ impl Access {
                 "credentials_file",
             ),
         };
-        let file = file.unwrap_or_else(|| format!("`database.{setting}`, which is not set"));
-        Some(format!("check the {what} in {file}"))
+        Some(match file {
+            Some(file) => format!("check the {what} in {file}"),
+            // etcd accepts no basic authentication.
+            None if result.is_ok() && endpoint.command.is_empty() => format!(
+                "check the {what} in `database.{setting}`, which is not set (for etcd, use the profile etcdctl.toml instead)"
+            ),
+            None => format!("check the {what} in `database.{setting}`, which is not set"),
+        })
     }
 }
 
