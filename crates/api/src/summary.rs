@@ -22,7 +22,7 @@ use aegis_updates_core::plans::plan::{Plan, Scope, Status};
 use aegis_updates_core::plans::progress;
 use aegis_updates_core::plans::spec::Kind;
 use aegis_updates_core::state_machine::commands::plan::roll_back_plan::{
-    newest_update, targets, targets_unchecked,
+    newest_update, targets_unchecked, unfinished_targets,
 };
 use aegis_updates_core::state_machine::restart::version_of;
 use aegis_updates_core::state_machine::state::State;
@@ -595,9 +595,9 @@ impl NewestUpdate {
             |other: &&Plan| other.rolls_back == Some(plan.id) && !failed_before_start(other);
         let taken_back_by = state.plans.values().rev().find(is_its_rollback);
         let is_rolled_back = matches!(plan.status, Status::RollingBack | Status::RolledBack);
-        // `targets` returns the nodes that a rollback would change, and none past the point of no
+        // `unfinished_targets` returns the nodes to roll back, and none past the point of no
         // return. `targets_unchecked` ignores that limit.
-        let back: Vec<NodeName> = targets(state, plan).into_keys().collect();
+        let back: Vec<NodeName> = unfinished_targets(state, plan).into_keys().collect();
         // An irreversible update is no longer reported as such once a rollback has restored all of
         // its nodes.
         let is_restored = taken_back_by.is_some_and(|back| back.status == Status::Completed)
@@ -609,7 +609,7 @@ impl NewestUpdate {
             .filter(|name| back.contains(name))
             .cloned();
         // Check whether a binary that the rollback would restore has been revoked.
-        let mut previous_binaries = targets(state, plan).into_values();
+        let mut previous_binaries = unfinished_targets(state, plan).into_values();
         let revoked = previous_binaries.find_map(|binary| {
             let entry = state.quarantine.get(&binary.digest);
             entry.filter(|entry| entry.is_revoked())

@@ -170,6 +170,26 @@ async fn plan_does_not_start_a_crashed_primary_under_an_external_manager() {
     assert_eq!(call(1, "DBSIZE").await, Some(KEYS.to_string()));
 }
 
+#[tokio::test]
+#[ignore = "needs real databases: `cargo xtask suites profiles`"]
+async fn failed_restart_does_not_reopen_a_rollback() {
+    let Some(lab) = isolate("valkey_faults::failed_restart_does_not_reopen_a_rollback").await
+    else {
+        return;
+    };
+    start(&lab, "").await;
+    lab.roll(SERVER, NEW).await;
+    lab.assert_succeeds("rollback").await;
+    wait_for_line(0, "ROLE", "master").await;
+    lab.wait_until_ok().await;
+    fill().await;
+    run_tool("kill", &["-KILL", &primary_pid().await]);
+    lab.wait_for_status(|it| it.describe().contains(HELD)).await;
+    let output = lab.run("restart --nodes n1", "").await.output;
+    assert!(output.contains("was rolled back by"), "{output}");
+    assert!(!output.contains("rollback p-1"), "{output}");
+}
+
 async fn start(lab: &Lab, settings: &str) {
     valkey::install(lab, 0);
     for node in NODES {

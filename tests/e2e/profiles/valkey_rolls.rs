@@ -27,7 +27,12 @@ async fn roll_and_rollback_hand_back_and_keep_every_key() {
     valkey::start(&lab).await;
     let mut keys = Vec::new();
     assert_hands_back(&lab, lab.roll(SERVER, NEW), NEW, &mut keys).await;
-    assert_hands_back(&lab, lab.assert_succeeds("rollback"), OLD, &mut keys).await;
+    let rollback = async {
+        let run = lab.run("rollback", "").await;
+        assert_eq!(run.exit_code, 0);
+        assert!(run.output.contains("writes move"));
+    };
+    assert_hands_back(&lab, rollback, OLD, &mut keys).await;
 }
 
 async fn assert_hands_back(

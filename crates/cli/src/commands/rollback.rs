@@ -116,9 +116,7 @@ pub(crate) async fn rollback(
             {
                 note!("warning: {warning}");
             }
-            if !session.globals.yes
-                && let Some(warning) = handover_warning(session, update).await
-            {
+            if let Some(warning) = handover_warning(session, update).await {
                 note!("warning: {warning}");
             }
             confirm::yes_no(session, &question)?;

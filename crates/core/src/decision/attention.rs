@@ -68,6 +68,8 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     let nodes = nodes.filter(|node| !reported.contains(node.name.as_str()));
     waits.extend(nodes.filter_map(|node| node_wait(state, view, node)));
     data_advice::add_waits(state, view, &mut waits);
+    // A missing primary precedes the replication problems that it causes.
+    waits.splice(0..0, super::handover::missing_leader(state, view));
     // A disk fault comes first, because it causes the host's other problems.
     waits.splice(0..0, super::disk_faults::waits(state, view));
     // Add cluster-wide conditions.

@@ -1,7 +1,7 @@
 //! The cluster's side of a database handover (`fleet::handover`): which nodes may lead, and what an
 //! operator is told before and after a plan.
 
-use super::wait::Wait;
+use super::wait::{Wait, WaitKind};
 use crate::base::address::host_and_port;
 use crate::base::ids::NodeName;
 use crate::fleet::handover::{Handover, HandoverFacts, Standing};
@@ -118,6 +118,27 @@ pub(super) fn waits(state: &State, view: &ClusterView) -> Vec<Wait> {
     let failures = reports(view).filter_map(|(name, handover)| failure(view, name, handover));
     let pending = pending_hand_back(state, view).filter(|_| state.active_plan().is_none());
     failures.chain(pending).collect()
+}
+
+/// Reports a group in which every database is healthy, but none leads or replicates. A member that
+/// is caught up implies a leader, which may have no daemon or be newer than the samples.
+pub(super) fn missing_leader(state: &State, view: &ClusterView) -> Option<Wait> {
+    let is_orphaned = |name: &NodeName| {
+        let sample = view.fresh_sample(name).filter(|it| it.healthy);
+        let replication = sample.and_then(|it| it.replication.as_ref());
+        replication.is_some_and(|it| !it.is_leader && it.caught_up.is_err())
+    };
+    let detail = "the database has no primary: no node reports that it leads or is caught up. Do not restart \
+                  any database. Unless a member without a daemon leads, use the database's own tools to promote \
+                  the member with the highest replication offset, make the others follow it, and save every role";
+    (reports(view).any(|(_, it)| !it.is_alone) && state.nodes.keys().all(is_orphaned)).then(|| {
+        Wait::new(
+            WaitKind::NeedsPerson,
+            "database_no_leader",
+            None,
+            detail.to_owned(),
+        )
+    })
 }
 
 fn failure(view: &ClusterView, name: &NodeName, handover: &Handover) -> Option<Wait> {

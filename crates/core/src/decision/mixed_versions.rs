@@ -16,7 +16,9 @@ use crate::plans::progress;
 use crate::plans::spec::{Binary, Release};
 use crate::plans::version::{is_older, is_same};
 use crate::releases::quarantine::Quarantine;
-use crate::state_machine::commands::plan::roll_back_plan::{failed_rollback_target, targets};
+use crate::state_machine::commands::plan::roll_back_plan::{
+    failed_rollback_target, unfinished_targets,
+};
 use crate::state_machine::no_return;
 use crate::state_machine::restart::version_of;
 use crate::state_machine::state::State;
@@ -57,7 +59,7 @@ pub(crate) fn suggest(
     // come first.
     let mut candidates: Vec<(RemedyRank, String, Help)> = Vec::new();
     for plan in &updates {
-        let rollback_targets = targets(state, plan);
+        let rollback_targets = unfinished_targets(state, plan);
         if rollback_targets.is_empty()
             || affected.is_some_and(|node| !rollback_targets.contains_key(node))
         {

@@ -74,8 +74,8 @@ impl Executor {
             is_refusal: true,
             ..Failure::new(
                 FailureKind::Transient,
-                format!("the database keeps running, because it may be the primary and its handover failed: {why}. \
-                     Remove the cause, or stop it and promote a replica with the database's own tools"),
+                format!("the database keeps running, because it may have the only current data and its handover failed: {why}. \
+                     Correct that failure and try again, or make an up-to-date replica the primary with the database's own tools"),
             )
         })
     }

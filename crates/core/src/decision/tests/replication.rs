@@ -210,3 +210,15 @@ fn primary_without_peers_gets_a_warning() {
     let text = handover::announcement(&fixture.state, &fixture.view, &name(1), false);
     assert!(text.unwrap().contains("no other node"));
 }
+
+#[test]
+fn missing_primary_is_reported_first() {
+    let mut fixture = replicated();
+    for number in 1..=5 {
+        assert!(handover::missing_leader(&fixture.state, &fixture.view).is_none());
+        set_lagging(&mut fixture, number);
+        set_standing(&mut fixture, number, Standing::Follower);
+    }
+    let waits = attention::explain(&fixture.state, &fixture.view);
+    assert_eq!(waits[0].code, "database_no_leader");
+}

@@ -27,7 +27,7 @@ pub(crate) enum Outcome {
     Moved,
     /// The transfer has ended, and the successor is not the only leader.
     Failed(String),
-    /// No member is known to lead.
+    /// No member is known to lead, or the new roles are not saved.
     Stuck(String),
 }
 
@@ -48,6 +48,12 @@ impl Http {
     /// Whether the member at `remote`, or else this host's database, reports that it leads.
     pub(crate) async fn leads(&self, remote: Option<&str>) -> Result<bool, String> {
         self.read_role(remote).await.map(|role| role.is_leader)
+    }
+
+    /// Whether one of `peers` leads, even if the others have not joined its group yet.
+    pub(crate) async fn has_leading_peer(&self, peers: &[Peer]) -> bool {
+        let roles = self.read_roles(peers).await;
+        roles.iter().any(|(_, role)| role.is_leader)
     }
 
     /// Whether one of `peers` leads, and every peer that responds is in its group.
@@ -139,8 +145,8 @@ impl Http {
                 && role.is_leader
                 && self.leads(from).await != Ok(true)
             {
-                self.reconfigure(transfer, role, peers).await;
-                return Outcome::Moved;
+                let result = self.reconfigure(transfer, role, peers).await;
+                return result.map_or_else(Outcome::Stuck, |()| Outcome::Moved);
             }
             if pause(deadline).await.is_err() {
                 break role.map(|role| role.is_leader);
@@ -179,11 +185,26 @@ impl Http {
     }
 
     /// Points the other followers at the new leader, and has every member save its role.
-    async fn reconfigure(&self, transfer: &Transfer, leader: &Role, peers: &[Peer]) {
+    ///
+    /// The former leader saves only after the successor has. Otherwise each could restart as the
+    /// other's follower.
+    async fn reconfigure(
+        &self,
+        transfer: &Transfer,
+        leader: &Role,
+        peers: &[Peer],
+    ) -> Result<(), String> {
         let (save, to) = (self.settings.save_role.as_ref(), &transfer.to);
         let parties = [Some(to.address.as_str()), transfer.from.as_deref()];
         for party in parties {
-            self.reconfigure_member(save, party).await;
+            if let Some(save) = save
+                && let Err(error) = self.call_at(save, party, self.connection.timeout).await
+            {
+                return Err(format!(
+                    "{} took over, but `save_role` failed and will be retried: {error}",
+                    to.address
+                ));
+            }
         }
         let follow = self.settings.follow_leader.as_ref();
         let follow = follow.map(|it| it.with_successor(&to.id, &to.address));
@@ -196,6 +217,7 @@ impl Http {
                 self.reconfigure_member(save, remote).await;
             }
         }
+        Ok(())
     }
 
     /// Only logs a failure, because the leadership has moved and the member still replicates.

@@ -2,6 +2,7 @@
 //! that promote one of them instead.
 
 use std::io::ErrorKind;
+use std::path::Path;
 use std::time::Duration;
 
 use aegis_updates_core::restart_guard::PeerData;
@@ -12,6 +13,7 @@ use tokio::time::timeout;
 use super::endpoint::fill_address;
 use super::{Endpoint, Http};
 use crate::adapter::{Error, Peer};
+use crate::process::systemd::shell_quote;
 
 /// The supervisor handles no request meanwhile, so this is below the daemon's timeout for one.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -91,9 +93,42 @@ impl Http {
             fill_address(&advice, "successor_", &successor.address)
         };
         let followers = peers.iter().filter(|peer| *peer != successor);
-        let mut steps = vec![fill_in(&guard.promote_advice, &successor.address)];
+        let file = self.settings.environment_file.as_deref();
+        let mut steps = Vec::from_iter(file.map(|it| {
+            format!(
+                "run `{}` in a root shell, and stay in that shell",
+                export_command(it)
+            )
+        }));
+        steps.push(fill_in(&guard.promote_advice, &successor.address));
         steps.extend(followers.map(|peer| fill_in(&guard.follow_advice, &peer.address)));
         steps.push(fill_in(&guard.rejoin_advice, &self.connection.address));
         Some(steps.join("; "))
+    }
+}
+
+/// Returns a shell command that loads an environment file. Sourcing the file would expand its values.
+fn export_command(file: &Path) -> String {
+    let file = shell_quote(&file.to_string_lossy());
+    format!(
+        r#"while read v || [ "$v" ]; do x=${{v#*=}}; case $x in \"*\"|\'*\') x=${{x#?}}; x=${{x%?}};; esac; case $v in [A-Za-z_]*=*) export "${{v%%=*}}=$x";; esac; done < {file}"#
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn advice_exports_values_literally() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("the probes.env");
+        std::fs::write(&file, "# a=b\n\nNAME='d'\nAUTH=a $b;c").unwrap();
+        let script = format!("{}; printenv AUTH NAME", export_command(&file));
+        let output = tokio::process::Command::new("sh")
+            .args(["-c", &script])
+            .output()
+            .await;
+        assert_eq!(output.unwrap().stdout, b"a $b;c\nd\n");
     }
 }

@@ -43,6 +43,9 @@ struct Record {
     standing: Standing,
     /// A transfer that may have been requested, and is not known to have ended.
     transfer: Option<Transfer>,
+    /// Set from a handover until a leader is seen after the plan. If the successor fails meanwhile,
+    /// this database may have the only current data.
+    is_former_leader: bool,
 }
 
 struct Tracker {
@@ -196,11 +199,15 @@ impl Tracker {
             self.record.standing = self.record.standing.at_drain(facts);
         }
         if !is_leader {
+            if self.record.is_former_leader && !http.has_leading_peer(peers).await {
+                return Err("it has stepped down, but no other member is seen to lead".to_owned());
+            }
             return Ok(());
         }
         let mut candidates = peers.clone();
         candidates.retain(|peer| !facts.unavailable.contains(&peer.name));
         let transfers = http.plan_handover(&candidates).await?;
+        self.record.is_former_leader = true;
         let (deadline, mut reasons) = (Instant::now() + time_limit, Vec::new());
         // The database may reject a successor, such as the replica of a replica.
         for transfer in transfers {
@@ -208,7 +215,7 @@ impl Tracker {
                 Ok(()) => return Ok(()),
                 Err(why) => reasons.push(why),
             }
-            if Instant::now() >= deadline {
+            if self.stuck.is_some() || Instant::now() >= deadline {
                 break;
             }
         }
@@ -220,6 +227,12 @@ impl Tracker {
         let Context { http, facts, .. } = context;
         if self.finish_interrupted(context, ABORT_AFTER).await.is_err() {
             return;
+        }
+        if self.record.is_former_leader
+            && facts.active_plans.is_empty()
+            && (http.leads(None).await == Ok(true) || http.has_leading_peer(&context.peers).await)
+        {
+            self.record.is_former_leader = false;
         }
         let standing = &mut self.record.standing;
         // An operator accepts the new leader by deleting the file or by turning `hand_back` off.

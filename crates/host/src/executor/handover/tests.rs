@@ -35,7 +35,7 @@ impl Lab {
             "transfer_leadership": { "command": script(". ./transfer") },
             "abort_transfer": { "command": script("echo role:leader >> $1") },
             "follow_leader": { "command": script("echo $1 follows $2 >> log") },
-            "save_role": { "command": script("echo $1 saves >> log") },
+            "save_role": { "command": script("test ! -e $1.read-only && echo $1 saves >> log") },
             "hand_back": true,
         });
         let connection = Connection {
@@ -217,4 +217,32 @@ async fn failed_hand_back_keeps_the_current_leader_and_is_not_repeated() {
         assert!(matches!(standing, Standing::Displaced { .. }), "{fault}");
         assert_eq!(lab.leaders().await, "b");
     }
+}
+
+#[tokio::test]
+async fn former_leader_stops_only_while_a_peer_leads() {
+    let lab = Lab::new();
+    lab.hand_over().await.unwrap();
+    lab.set("b", "");
+    lab.hand_over().await.unwrap_err();
+    lab.maintain(lab.context(None), true).await;
+    lab.hand_over().await.unwrap_err();
+    lab.set("c", "role:leader");
+    lab.hand_over().await.unwrap();
+}
+
+#[tokio::test]
+async fn handover_fails_until_the_successor_saves_its_role() {
+    let lab = Lab::new();
+    fs::write(lab.path("b.read-only"), "").unwrap();
+    let result = lab
+        .tracker()
+        .hand_over(&lab.context(PLAN), ABORT_AFTER)
+        .await;
+    assert!(result.unwrap_err().contains("save_role"));
+    assert_eq!(lab.leaders().await, "b");
+    assert!(!lab.path("log").exists());
+    fs::remove_file(lab.path("b.read-only")).unwrap();
+    lab.hand_over().await.unwrap();
+    assert!(lab.path("log").exists());
 }

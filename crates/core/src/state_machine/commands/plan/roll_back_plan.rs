@@ -235,6 +235,23 @@ pub fn targets(state: &State, ended_plan: &Plan) -> BTreeMap<NodeName, Binary> {
     targets
 }
 
+/// Returns the `targets` to show an operator. Omits a node whose rollback succeeded, and which a
+/// later plan left out of service.
+pub fn unfinished_targets(state: &State, update: &Plan) -> BTreeMap<NodeName, Binary> {
+    let is_rolled_back = |name: &NodeName| {
+        let plans = state.plans.values().rev();
+        let mut attempts =
+            plans.filter(|it| it.id == update.id || it.rolls_back == Some(update.id));
+        let last = attempts.find_map(|it| it.nodes.get(name));
+        last.is_some_and(|it| it.status == progress::Status::RolledBack)
+    };
+    let mut targets = targets(state, update);
+    targets.retain(|name, _| {
+        failed_rollback_target(state, update, name).is_none() || !is_rolled_back(name)
+    });
+    targets
+}
+
 /// Returns the node's rollback target if a rollback of `update` installed it, but failed to return
 /// the node to service.
 ///
