@@ -242,8 +242,11 @@ pub fn unfinished_targets(state: &State, update: &Plan) -> BTreeMap<NodeName, Bi
         let plans = state.plans.values().rev();
         let mut attempts =
             plans.filter(|it| it.id == update.id || it.rolls_back == Some(update.id));
-        let last = attempts.find_map(|it| it.nodes.get(name));
-        last.is_some_and(|it| it.status == progress::Status::RolledBack)
+        let last = attempts.find_map(|it| Some((it.kind, &it.nodes.get(name)?.status)));
+        matches!(
+            last,
+            Some((_, progress::Status::RolledBack) | (Kind::Rollback, progress::Status::Updated))
+        )
     };
     let mut targets = targets(state, update);
     targets.retain(|name, _| {
