@@ -43,7 +43,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: The aegis-updates daemons have different histories
-          description: The databases keep running, but no plan runs. Run `aegis-updates status` and follow docs/runbooks/diverged-history.md.
+          description: The databases keep running, but no plan runs. Run `aegis-updates status` and follow docs/runbooks/no-quorum.md.
       - alert: AegisUpdatesDaemonDown
         expr: up{job="aegis-updates"} == 0
         for: 5m
@@ -80,7 +80,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "The {{ $labels.certificate }} certificate at {{ $labels.instance }} expires within 30 days, or has expired"
-          description: Run `aegis-updates status` on that host and follow docs/runbooks/expired-certificate.md.
+          description: Run `aegis-updates status` on that host and follow docs/runbooks/no-quorum.md.
       - alert: AegisUpdatesCertificateEnds
         expr: aegis_updates_certificate_expiry_seconds < 14 * 86400
         labels: { severity: ticket }

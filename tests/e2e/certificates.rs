@@ -1,4 +1,4 @@
-//! Follows `docs/runbooks/expired-certificate.md`, and tests that the API's certificate follows the
+//! Follows `docs/runbooks/no-quorum.md`, and tests that the API's certificate follows the
 //! member's.
 
 use std::fs;

@@ -1,5 +1,5 @@
 //! `cargo xtask bench`: compares aegis-updates with etcd and with scripted runbooks, and prints the
-//! table in `docs/benchmarks.md`.
+//! table in `docs/reference/benchmarks.md`.
 //!
 //! Each benchmark is an ignored test that prints `name=value` fields, which this module parses. All
 //! figures come from one run on one machine. Absolute times depend on the machine, so each row also

@@ -11,7 +11,7 @@ pub fn diverged(node: &NodeName, others: &[NodeName], index: u64, applied: u64) 
         _ => format!(" and disagrees with {}", list(others)),
     };
     let detail = format!(
-        "the members' histories have diverged at or before log entry {index}, usually because hosts were restored from older copies. {node} is at entry {applied}{sides}. No plan runs, and the databases keep serving. Choose one voter's state to keep: see docs/runbooks/diverged-history.md"
+        "the members' histories have diverged at or before log entry {index}, usually because hosts were restored from older copies. {node} is at entry {applied}{sides}. No plan runs, and the databases keep serving. Choose one voter's state to keep: see docs/runbooks/no-quorum.md"
     );
     let wait = Wait::needs_operator("history_diverged", node, detail)
         .help("on each host, to compare", "aegis-updates journal list");

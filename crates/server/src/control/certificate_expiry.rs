@@ -110,8 +110,7 @@ fn warning(name: &str, at_ms: Option<u64>, now_ms: u64) -> Option<Wait> {
     let at_ms = at_ms.filter(|at_ms| at_ms.saturating_sub(now_ms) <= WARNING_PERIOD_MS)?;
     let duration = format_duration(at_ms.abs_diff(now_ms));
     Some(if at_ms <= now_ms {
-        let detail =
-            format!("{name} expired {duration} ago (see docs/runbooks/expired-certificate.md)");
+        let detail = format!("{name} expired {duration} ago (see docs/runbooks/no-quorum.md)");
         Wait::new(WaitKind::NeedsPerson, "certificate_expired", None, detail)
     } else {
         let detail = format!("{name} expires in {duration}");

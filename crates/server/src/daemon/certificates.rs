@@ -14,7 +14,7 @@ use crate::control::certificate_expiry::{Expiries, unix_ms};
 /// is only logged, because the daemon must still manage its database and report the expiry.
 pub(super) fn renew_if_expired(config: &Config, identity: &Identity) {
     if let Err(error) = try_renew(config, identity) {
-        tracing::error!(%error, "failed to renew this member's expired certificate; see docs/runbooks/expired-certificate.md");
+        tracing::error!(%error, "failed to renew this member's expired certificate; see docs/runbooks/no-quorum.md");
     }
 }
 

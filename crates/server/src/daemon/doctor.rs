@@ -490,7 +490,7 @@ async fn check_quorum(config: &Config) -> Option<String> {
         if super::certificates::is_member_expired(config) {
             return format!(
                 "no contact with a majority of the members for {stale_for}, because this member's \
-                 certificate has expired. Follow docs/runbooks/expired-certificate.md"
+                 certificate has expired. Follow docs/runbooks/no-quorum.md"
             );
         }
         format!(
