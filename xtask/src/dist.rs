@@ -1,13 +1,16 @@
 //! `cargo xtask dist`: builds the Debian package and a tarball, with the binary, its systemd units,
 //! documentation and shell completions, and writes their checksums.
 
+mod dependencies;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use self::dependencies::Dependencies;
 use crate::setup::{self, BuildEnv};
-use crate::shell::{Failure, capture_stdout, error_at, log, run};
+use crate::shell::{Failure, capture_stdout, error_at, log, run, succeeds};
 
 const UNIT: &str = "deploy/systemd/aegis-updates.service";
 const EXAMPLES: [&str; 7] = [
@@ -32,6 +35,8 @@ const MAINTAINER: &str = "aegis-updates contributors <contributors@aegis-updates
 pub const DIST_PROFILE: &str = "small";
 /// The Debian maintainer scripts in `deploy/debian`.
 const SCRIPTS: [&str; 3] = ["postinst", "prerm", "postrm"];
+/// The options that unpack the tarball into a prefix.
+const TAR_OPTIONS: &str = "--strip-components=1 --no-overwrite-dir";
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     if let Some(argument) = arguments.first() {
@@ -39,10 +44,15 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
             "dist takes no arguments, got {argument:?}"
         )));
     }
-    let deb = package(&setup::build_env()?, DIST_PROFILE)?;
+    let archives = build_archives(&setup::build_env()?, DIST_PROFILE)?;
+    log("to install, run as root on each host:");
+    if let Some(deb) = archives.deb {
+        log(format!("  apt install {}", deb.display()));
+        log("or, on a host without apt:");
+    }
     log(format!(
-        "to install, run as root on each host: apt install {}",
-        deb.display()
+        "  tar -C /usr {TAR_OPTIONS} -xf {}",
+        archives.tarball.display()
     ));
     Ok(())
 }
@@ -91,6 +101,11 @@ fn clean_commit(workspace: &Path) -> Option<String> {
 
 /// Builds the Debian package with the given Cargo profile and returns its path.
 pub fn package(build_env: &BuildEnv, profile: &str) -> Result<PathBuf, Failure> {
+    let deb = build_archives(build_env, profile)?.deb;
+    deb.ok_or_else(|| Failure("building the Debian package needs dpkg-deb".to_owned()))
+}
+
+fn build_archives(build_env: &BuildEnv, profile: &str) -> Result<Archives, Failure> {
     let program = program(build_env, profile)?;
     let target = build_env.target_directory();
     let package = Package {
@@ -101,6 +116,12 @@ pub fn package(build_env: &BuildEnv, profile: &str) -> Result<PathBuf, Failure> 
     package.build(&target.join("dist"))
 }
 
+struct Archives {
+    tarball: PathBuf,
+    /// `None` if this machine has no `dpkg-deb`.
+    deb: Option<PathBuf>,
+}
+
 struct Package<'a> {
     workspace: &'a Path,
     program: &'a Path,
@@ -108,16 +129,35 @@ struct Package<'a> {
 }
 
 impl Package<'_> {
-    fn build(&self, out: &Path) -> Result<PathBuf, Failure> {
-        let architecture = capture_stdout(Command::new("dpkg").arg("--print-architecture"))?;
-        let architecture = architecture.trim();
-        // Depend on this machine's glibc version, the oldest that the binary is known to run on.
-        let libc = capture_stdout(Command::new("getconf").arg("GNU_LIBC_VERSION"))?;
-        let libc = libc.trim().trim_start_matches("glibc ").to_owned();
-        // Lay out the package's files in an empty directory.
+    fn build(&self, out: &Path) -> Result<Archives, Failure> {
+        let dependencies = Dependencies::read(self.program)?;
         let root = out.join("root");
+        self.install_files(&root)?;
+        let name = format!("aegis-updates_{}_{}", self.version, architecture());
+        shell(out, &format!(
+            "tar -C root --owner=0 --group=0 --sort=name --transform 's,^usr,{name},' -czf {name}.tar.gz usr
+            sha256sum {name}.tar.gz > SHA256SUMS"
+        ))?;
+        let has_dpkg = succeeds(Command::new("dpkg-deb").arg("--version"));
+        let deb = has_dpkg.then(|| out.join(format!("{name}.deb")));
+        if let Some(deb) = &deb {
+            self.build_deb(&root, &dependencies, deb)?;
+            shell(out, &format!("sha256sum {name}.deb >> SHA256SUMS"))?;
+        } else {
+            log("dpkg-deb is not installed, so only the tarball was built");
+        }
+        log(format!(
+            "the binary needs glibc {} or later",
+            dependencies.glibc
+        ));
+        let tarball = out.join(format!("{name}.tar.gz"));
+        Ok(Archives { tarball, deb })
+    }
+
+    /// Replaces `root` with the files that both archives contain.
+    fn install_files(&self, root: &Path) -> Result<(), Failure> {
         if root.exists() {
-            fs::remove_dir_all(&root).map_err(error_at(root.display()))?;
+            fs::remove_dir_all(root).map_err(error_at(root.display()))?;
         }
         let program = self.install_file(self.program, &root.join("usr/bin"), 0o755)?;
         run(Command::new("strip").arg(&program))?;
@@ -132,27 +172,35 @@ impl Package<'_> {
             .arg("-r")
             .args(EXAMPLE_DIRECTORIES.map(|directory| self.workspace.join(directory)))
             .arg(root.join("usr/share/doc/aegis-updates/examples")))?;
-        shell(&root, "find usr -name .gitignore -delete")?;
+        shell(root, "find usr -name .gitignore -delete")?;
         self.install_documentation(&program, &root.join("usr/share"))?;
         // Set the modes, which would otherwise depend on the umask.
         run(Command::new("chmod")
             .args(["-R", "u+w,go-w,a+rX"])
-            .arg(&root))?;
+            .arg(root))
+    }
+
+    fn build_deb(
+        &self,
+        root: &Path,
+        dependencies: &Dependencies,
+        deb: &Path,
+    ) -> Result<(), Failure> {
         let control = root.join("DEBIAN");
         for script in SCRIPTS {
             let script = self.workspace.join("deploy/debian").join(script);
             self.install_file(&script, &control, 0o755)?;
         }
         shell(
-            &root,
+            root,
             "find usr -type f | sort | xargs md5sum > DEBIAN/md5sums; chmod 644 DEBIAN/md5sums; chmod 755 DEBIAN",
         )?;
-        let kilobytes = shell(&root, "du -sk --apparent-size usr | cut -f1")?;
-        // Write the control file and build the archives.
+        let kilobytes = shell(root, "du -sk --apparent-size usr | cut -f1")?;
+        let (architecture, libraries) = (architecture(), dependencies.debian_packages());
         let text = format!(
             "Package: aegis-updates\nVersion: {}\nArchitecture: {architecture}\nSection: database\nPriority: optional\n\
              Maintainer: {MAINTAINER}\nInstalled-Size: {kilobytes}\n\
-             Depends: libc6 (>= {libc}), libgcc-s1, libstdc++6, iproute2, mount, nftables\n\
+             Depends: {libraries}, iproute2, mount, nftables\n\
              Description: Rolling updates of an Aegis database cluster\n \
              A daemon beside each database node updates the cluster one node at a time,\n \
              and rolls back a node that fails its checks.\n",
@@ -160,16 +208,9 @@ impl Package<'_> {
         );
         let file = control.join("control");
         fs::write(&file, text).map_err(error_at(file.display()))?;
-        let deb = out.join(format!("aegis-updates_{}_{architecture}.deb", self.version));
         run(Command::new("dpkg-deb")
             .args(["--root-owner-group", "--build"])
-            .args([&root, &deb]))?;
-        let name = format!("aegis-updates_{}_{architecture}", self.version);
-        shell(out, &format!(
-            "tar -C root --owner=0 --group=0 --sort=name --transform 's,^usr,{name},' -czf {name}.tar.gz usr
-            sha256sum {name}.deb {name}.tar.gz > SHA256SUMS"
-        ))?;
-        Ok(deb)
+            .args([root, deb]))
     }
 
     /// Installs the manual, man pages, completions, license files and changelog under `share`.
@@ -208,6 +249,15 @@ impl Package<'_> {
         let mode = fs::Permissions::from_mode(mode);
         fs::set_permissions(&destination, mode).map_err(error_at(destination.display()))?;
         Ok(destination)
+    }
+}
+
+/// Returns Debian's name for this machine's architecture.
+fn architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
     }
 }
 
@@ -300,7 +350,17 @@ mod tests {
                 program: &program,
                 version,
             };
-            let deb = package.build(&directory.join(version)).unwrap();
+            let out = directory.join(version);
+            let archives = package.build(&out).unwrap();
+            let unpack = format!(
+                "sha256sum --check SHA256SUMS
+                mkdir prefix; tar -C prefix {TAR_OPTIONS} -xf {}
+                prefix/bin/aegis-updates
+                test -f prefix/lib/systemd/system/aegis-updates@.service",
+                archives.tarball.display()
+            );
+            assert_eq!(shell(&out, &unpack).unwrap().lines().count(), 2);
+            let deb = archives.deb.unwrap();
             dpkg(&host, &["--install", deb.to_str().unwrap()]);
             assert!(host.join("usr/bin/aegis-updates").exists());
             assert!(host.join("usr/share/doc/aegis-updates/LICENSE").exists());

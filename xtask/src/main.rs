@@ -43,7 +43,7 @@ usage: cargo xtask <command> [arguments]
 Build:
   setup    Install the build dependencies, and build RocksDB once per machine
   demo     Roll out a release on three local daemons under traffic (see `demo --help`)
-  dist     Build the Debian package, with the systemd unit and example configurations
+  dist     Build the Debian package and a tarball, with the systemd units and man pages
 
 Test:
   test     Check formatting and lints, and run the tests that need no root and no extra software

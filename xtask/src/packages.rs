@@ -1,9 +1,9 @@
 //! Installs the Debian packages that the RocksDB build and the tests need, as root or through
 //! passwordless sudo.
 //!
-//! Without that permission, a missing build dependency is an error that shows the command to run,
-//! and tests that lack a tool fail. If nothing is missing, the machine is
-//! not changed. The services of new packages are neither started nor left enabled.
+//! Without that permission, a missing build dependency is an error that shows the command to run.
+//! Without apt, the error names what is missing. Tests that lack a tool fail. If nothing is missing,
+//! the machine is not changed. The services of new packages are neither started nor left enabled.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -84,15 +84,27 @@ fn missing_packages(tools: &[Tool]) -> Vec<&'static str> {
     missing.map(|(_, package)| *package).collect()
 }
 
-/// Fails with the install command if a tool is missing.
+fn has_apt() -> bool {
+    succeeds(Command::new("apt-get").arg("--version"))
+}
+
+/// Fails if a tool is missing, and explains how to install it.
 pub fn require(tools: &[Tool]) -> Result<(), Failure> {
-    match &missing_packages(tools)[..] {
-        [] => Ok(()),
-        packages => Err(Failure(format!(
-            "the tests need more programs. Run this as root and try again:\n  apt-get install --yes {}",
+    describe_missing(tools, has_apt()).map_or(Ok(()), |message| Err(Failure(message)))
+}
+
+fn describe_missing(tools: &[Tool], has_apt: bool) -> Option<String> {
+    let missing = tools.iter().filter(|(program, _)| !is_installed(program));
+    let (programs, packages): (Vec<_>, Vec<_>) = missing.copied().unzip();
+    let remedy = if has_apt {
+        format!(
+            "Run this as root and try again:\n  apt-get install --yes {}",
             packages.join(" ")
-        ))),
-    }
+        )
+    } else {
+        "Install them with this system's package manager and try again".to_owned()
+    };
+    (!programs.is_empty()).then(|| format!("missing programs: {}. {remedy}", programs.join(", ")))
 }
 
 /// Installs `cargo-NAME` if it is missing.
@@ -115,7 +127,7 @@ pub fn install_missing(tools: &[Tool]) -> Result<(), Failure> {
         libclang: has_libclang(),
         missing_tools: missing_packages(tools),
         is_root: is_root(),
-        apt_get: succeeds(Command::new("apt-get").arg("--version")),
+        apt_get: has_apt(),
         can_sudo: succeeds(Command::new("sudo").args(["-n", "true"])),
     };
     match decide(&machine) {
@@ -132,6 +144,10 @@ pub fn install_missing(tools: &[Tool]) -> Result<(), Failure> {
                 run(as_root(through_sudo).args(words))
             })
         }
+        Decision::NameMissing { names } => Err(Failure(format!(
+            "building RocksDB needs {}. Install what is missing with this system's package manager and try again",
+            names.join(" and ")
+        ))),
         Decision::ShowCommand { line } => Err(Failure(format!(
             "building RocksDB needs packages that this user cannot install. Install them and try again:\n  {line}"
         ))),
@@ -185,15 +201,22 @@ enum Decision {
     ShowCommand {
         line: String,
     },
+    /// Without apt, Debian's package names do not apply.
+    NameMissing {
+        names: Vec<&'static str>,
+    },
 }
 
 fn decide(machine: &Machine) -> Decision {
     let mut packages = Vec::new();
+    let mut names = Vec::new();
     if !machine.has_cxx {
         packages.push("g++");
+        names.push("a C++ compiler (c++, or set CXX)");
     }
     if !machine.libclang {
         packages.extend(["clang", "libclang-dev"]);
+        names.push("libclang (libclang.so, or set LIBCLANG_PATH)");
     }
     let may_install = machine.apt_get && (machine.is_root || machine.can_sudo);
     if may_install {
@@ -207,6 +230,9 @@ fn decide(machine: &Machine) -> Decision {
             packages,
             through_sudo: !machine.is_root,
         };
+    }
+    if !machine.apt_get {
+        return Decision::NameMissing { names };
     }
     let install = format!("apt-get install --yes {}", packages.join(" "));
     Decision::ShowCommand {
@@ -373,13 +399,21 @@ mod tests {
         };
         let line = "sudo apt-get install --yes clang libclang-dev".to_owned();
         assert_eq!(decide(&user), Decision::ShowCommand { line });
+    }
+
+    #[test]
+    fn without_apt_the_missing_software_is_named() {
         let without_apt = Machine {
             has_cxx: true,
             apt_get: false,
             ..BARE
         };
-        let line = "apt-get install --yes clang libclang-dev".to_owned();
-        assert_eq!(decide(&without_apt), Decision::ShowCommand { line });
+        let names = vec!["libclang (libclang.so, or set LIBCLANG_PATH)"];
+        assert_eq!(decide(&without_apt), Decision::NameMissing { names });
+        let tools = [("sh", "dash"), ("absent-tool", "its-package")];
+        let message = describe_missing(&tools, false).unwrap();
+        assert!(message.starts_with("missing programs: absent-tool. Install"));
+        assert_eq!(describe_missing(&tools[..1], false), None);
     }
 
     #[test]
