@@ -28,7 +28,7 @@
     - name: Require one database on the host
       ansible.builtin.assert:
         that: (_aegis_adopt.stdout | from_json).configs == [_aegis_config]
-        fail_msg: This role supports one database on each host. See "Several nodes on one host" in install.md.
+        fail_msg: This role supports one database on each host. See docs/getting-started/one-machine.md.
         quiet: true
 
 - ansible.builtin.import_tasks: login.yml
