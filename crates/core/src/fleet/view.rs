@@ -100,7 +100,6 @@ pub struct Remarks {
     #[serde(rename = "pending")]
     pub pending_changes: Option<String>,
     /// The path of the installed binary, quoted for a shell, while the database runs another one.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub replaced_binary: Option<String>,
     /// A problem that needs an operator, even if the database appears healthy.
     #[serde(rename = "trouble")]
