@@ -13,9 +13,10 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::host_machine::LaunchConfig;
 use aegis_updates_host::binary::{apply_binary, prepare};
+use aegis_updates_host::installation::install::Install;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::{
-    ExternalManager, Pm2, ProcessIdentity, ProcessManager, Systemd, proc,
+    ExternalManager, Pm2, ProcessIdentity, ProcessManager, Systemd, proc, relocation,
 };
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::release::Recipe;
@@ -126,6 +127,32 @@ async fn pm2_database_is_swapped_and_restarted() {
     let pm2_manager = Pm2::new("db".to_owned(), home.clone());
     let manager = ExternalManager::new(pm2_manager, path.clone(), host.root.path());
     assert_swap_and_crash_recovery(&host, &manager).await;
+
+    // Treat that binary as shared. One restart moves the database to a copy and keeps its launch.
+    host.node.wait_healthy().await;
+    let before = manager.find_process().await.unwrap().unwrap();
+    let launch = |pid| {
+        let mut variables = proc::environment(pid).unwrap();
+        variables.retain(|name, _| name.chars().all(|it| !it.is_lowercase()));
+        (proc::command_line(pid).unwrap().split_off(1), variables)
+    };
+    let (expected, own) = (launch(before.pid), host.root.path().join("own/db"));
+    relocation::check_movable(before.pid).unwrap();
+    relocation::copy_running_binary(before.pid, &own)
+        .await
+        .unwrap();
+    let install = Install::from(&own).with_shared(Some(path.clone()));
+    let manager = ExternalManager::new(
+        Pm2::new("db".to_owned(), home.clone()),
+        install,
+        host.root.path(),
+    );
+    manager.stop(NODE_TIMEOUT, false).await.unwrap();
+    host.node.wait_healthy().await;
+    let moved = manager.find_process().await.unwrap().unwrap();
+    assert_eq!(proc::executable_path(moved.pid), Some(own));
+    assert!(launch(moved.pid) == expected, "the launch has changed");
+    manager.check_can_stay_stopped().await.unwrap();
 
     // Once PM2 is dead, the database's output has no reader, and Aegis then drops client writes.
     let process = manager.find_process().await.unwrap().unwrap();

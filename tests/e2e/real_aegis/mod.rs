@@ -11,6 +11,7 @@ mod node;
 mod one_host;
 mod packaged;
 mod rehearsal_cost;
+mod relocation;
 mod replicated_writes;
 mod requests;
 mod rolls;

@@ -42,7 +42,7 @@ fields! {
         data_dir: Option<PathBuf>, user: Option<String>, open_files: Option<u64>, log: PathBuf,
         credentials_file: Option<PathBuf>, ca_file: Option<PathBuf>, tls_name: Option<String>, timeout: _,
         rejoin_evidence: RejoinEvidence, http: Option<Http>, stop_signal: Option<StopSignal>,
-        carry_secrets: Option<bool>, inventory: BTreeMap<String, Counter>,
+        carry_secrets: Option<bool>, inventory: BTreeMap<String, Counter>, shared_path: Option<PathBuf>,
     }
     Commands { start: Vec<String>, status: Vec<String> }
     Http {

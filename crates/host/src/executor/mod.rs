@@ -20,6 +20,7 @@ mod multi_file;
 mod probes;
 mod process;
 mod pruning;
+mod relocation;
 mod restart_guard;
 mod traffic;
 
@@ -195,19 +196,32 @@ impl Executor {
             } => {
                 self.check_capabilities(hooks, *needs_handover, *back_up_data)
                     .await?;
-                self.stage(target, running.as_deref(), url, *timeout, cancel)
-                    .await
+                let staged = self
+                    .stage(target, running.as_deref(), url, *timeout, cancel)
+                    .await?;
+                self.relocate().await?;
+                Ok(staged)
             }
             Effect::CheckBackup { digest, restore } => {
                 if let Some(backup) = restore {
                     self.check_can_restore(backup).await?;
                 }
+                self.relocate().await?;
                 self.stage_rollback(digest).await
             }
             Effect::Drain { hooks, timeout } => self.drain(hooks, *timeout).await,
             Effect::WaitDrained { timeout } => self.wait_drained(*timeout).await,
             Effect::Undrain => self.undrain().await,
             Effect::Flush {
+                timeout,
+                for_reboot: true,
+                ..
+            } => match &self.protector {
+                Some(protector) => Box::pin(protector.prepare_reboot(*timeout)).await,
+                None => Ok(EffectOutput::Nothing),
+            },
+            Effect::Flush {
+                for_reboot: false,
                 timeout,
                 hands_over_work: needs_handover,
             } => self.flush(*timeout, *needs_handover).await,

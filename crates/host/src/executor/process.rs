@@ -22,6 +22,7 @@ impl Executor {
         stays_down: bool,
     ) -> Result<EffectOutput, Failure> {
         fail_point("stop.before");
+        self.relocate().await?;
         self.crashes.begin_restart();
         let stays_down = self.hold_start().await? || stays_down;
         self.release_restart_guard().await;
@@ -65,6 +66,11 @@ impl Executor {
         time_limit: Millis,
     ) -> Result<EffectOutput, Failure> {
         fail_point("start.before");
+        // A rollback or a recovery must start the database even if the move fails.
+        let relocated = self.relocate().await;
+        if matches!(launch_config, LaunchConfig::Configured { .. }) {
+            relocated?;
+        }
         let (install, digests) = (self.paths.install.clone(), self.digests.clone());
         let unlock =
             move || digests.keep_across(install.program(), || start_lock::unlock(&install));

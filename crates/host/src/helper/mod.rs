@@ -38,6 +38,7 @@ use self::trial::TrialJob;
 use crate::adapter::Adapter;
 use crate::installation::install::Install;
 use crate::process::ProcessIdentity;
+use crate::process::relocation::Relocation;
 use crate::storage::files::{describe, io_context};
 use crate::storage::{files, json_file};
 
@@ -59,6 +60,8 @@ pub enum Job {
     },
     /// Refuses clients, stores the writes that peers replicate meanwhile, and replays them.
     Listen(listener::Settings),
+    /// Points the process manager's saved configuration at the install path.
+    Relocate(Relocation),
 }
 
 /// Wraps a job or a result, because `json_file` stores only JSON objects.
@@ -130,6 +133,7 @@ pub async fn execute(
             files::remove_durably(path).map_err(describe)?;
             return listener::run(settings, directory).await;
         }
+        Job::Relocate(job) => to_json(job.apply(install).await.map_err(Unknown::failed)),
         Job::ProbeSandbox => to_json(sandbox::probe().await),
         Job::ProbeListener => to_json(listener::probe().await.map_err(Unknown::unavailable)),
         Job::Trial(trial) => {

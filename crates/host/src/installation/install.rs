@@ -17,11 +17,42 @@ pub struct Install {
     /// The symbolic link that selects the release. It points to the binary, or to a directory that
     /// contains it.
     link: Option<PathBuf>,
+    /// The binary that the database shares with other nodes until it moves to `program`.
+    shared: Option<PathBuf>,
+}
+
+/// Resolves symbolic links, or returns `path` unchanged if it does not exist.
+pub(crate) fn resolve(path: &Path) -> PathBuf {
+    path.canonicalize().unwrap_or_else(|_| path.to_owned())
 }
 
 impl Install {
     pub const fn new(program: PathBuf, link: Option<PathBuf>) -> Self {
-        Self { program, link }
+        Self {
+            program,
+            link,
+            shared: None,
+        }
+    }
+
+    /// Sets the binary that the database shares with other nodes until its first update.
+    pub fn with_shared(self, shared: Option<PathBuf>) -> Self {
+        Self { shared, ..self }
+    }
+
+    pub(crate) fn shared(&self) -> Option<&Path> {
+        self.shared.as_deref()
+    }
+
+    /// Whether `path` leads to the shared binary.
+    pub(crate) fn is_shared(&self, path: &Path) -> bool {
+        self.shared()
+            .is_some_and(|shared| resolve(shared) == resolve(path) && !self.is_own(path))
+    }
+
+    /// Whether `path` leads to this node's own binary.
+    pub(crate) fn is_own(&self, path: &Path) -> bool {
+        resolve(&self.program) == resolve(path)
     }
 
     /// Returns the path of the binary that is executed.
@@ -83,7 +114,6 @@ impl Install {
     /// Returns every executable path that a database process can have. A process that was started
     /// before the link was swapped keeps running from its old release directory.
     pub fn executable_paths(&self) -> Vec<PathBuf> {
-        let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
         let releases = self
             .releases_dir()
             .and_then(|releases| fs::read_dir(releases).ok());
@@ -91,6 +121,7 @@ impl Install {
         let previous_paths = releases.map(|release| resolve(&self.program_of(&release.path())));
         std::iter::once(resolve(&self.program))
             .chain(previous_paths)
+            .chain(self.shared().map(resolve))
             .collect()
     }
 }

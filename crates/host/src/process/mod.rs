@@ -26,6 +26,7 @@ pub mod lock;
 mod own_process;
 mod pm2;
 pub mod proc;
+pub mod relocation;
 mod start_attempt;
 mod stop;
 pub mod subprocess;
@@ -44,7 +45,7 @@ use aegis_updates_core::host_machine::{LaunchConfig, ManagerStatus};
 pub use command::CommandBackend;
 pub use error::Error;
 use futures_util::future::BoxFuture;
-pub use pm2::Pm2;
+pub use pm2::{Pm2, pm2_shell_command};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
@@ -52,6 +53,7 @@ pub use systemd::Systemd;
 
 pub use self::external::ExternalManager;
 pub(crate) use self::idle::recent_senders;
+use self::relocation::PendingRelocation;
 pub use self::stop::{StopMethod, StopSignal};
 use crate::binary::{DigestCache, KnownDigest};
 use crate::storage::files;
@@ -75,6 +77,11 @@ pub trait ProcessManager: Send + Sync + 'static {
     /// Returns an error unless the manager can let the database finish saving its data and then
     /// keep it stopped.
     fn check_can_stay_stopped(&self) -> BoxFuture<'_, Result<(), Error>>;
+
+    /// Returns the change that moves the database from a shared binary to its own, if one is due.
+    fn pending_relocation(&self) -> BoxFuture<'_, Result<Option<PendingRelocation>, Error>> {
+        Box::pin(async { Ok(None) })
+    }
 
     /// Passes on the known digest of the installed file, so that a manager which verifies the
     /// binary before a start does not hash it again while the database is down.

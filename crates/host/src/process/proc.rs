@@ -53,6 +53,11 @@ pub(crate) fn is_executing(pid: u32, programs: &[PathBuf]) -> bool {
     executable_path(pid).is_some_and(|path| programs.contains(&path))
 }
 
+/// Returns whether the process is executing the binary that `install` shares with other nodes.
+pub fn runs_shared(pid: u32, install: &Install) -> bool {
+    executable_path(pid).is_some_and(|path| install.is_shared(&path))
+}
+
 /// Returns the parent's PID, or `None` for PID 1 and for a process that no longer exists.
 pub fn parent(pid: u32) -> Option<u32> {
     let parent = u32::try_from(read_stat(pid)?.ppid).ok()?;
@@ -197,7 +202,8 @@ pub fn find_database(install: &Install, port: u16) -> Option<u32> {
     };
     match running.as_slice() {
         [] => None,
-        [only] => Some(*only),
+        // A process on the shared binary may be another node.
+        [only] if !runs_shared(*only, install) => Some(*only),
         _ => find_port_owner(),
     }
 }

@@ -56,7 +56,7 @@ impl Helper {
     }
 
     /// Runs a job and waits for its result.
-    pub(super) async fn run<T: DeserializeOwned>(&self, job: Job) -> Result<T, Unknown> {
+    pub(crate) async fn run<T: DeserializeOwned>(&self, job: Job) -> Result<T, Unknown> {
         let mut attempts_left = match job {
             Job::Files(..) => FILE_JOB_ATTEMPTS,
             _ => 1,

@@ -182,6 +182,7 @@ fn database(config: &Config, problems: &mut Vec<Problem>) {
         }
     }
     check_release_link(database, problems);
+    check_shared_path(database, problems);
     let needs_unit = matches!(database.manager, Some(Manager::Systemd | Manager::Pm2));
     if needs_unit && database.unit.is_none() {
         let why = "is required: set it to the systemd unit or PM2 process name of the database";
@@ -251,6 +252,22 @@ fn check_release_link(database: &Database, problems: &mut Vec<Problem>) {
             problems.push(Problem::new("database.data_dir", why));
         }
     }
+}
+
+fn check_shared_path(database: &Database, problems: &mut Vec<Problem>) {
+    let Some(shared) = &database.shared_path else {
+        return;
+    };
+    let why = if !shared.is_absolute() || *shared == database.install_path {
+        "must be an absolute path other than database.install_path"
+    } else if !matches!(database.manager, Some(Manager::Systemd | Manager::Pm2)) {
+        "requires manager = \"systemd\" or \"pm2\""
+    } else if database.release_link.is_some() {
+        "cannot be combined with database.release_link"
+    } else {
+        return;
+    };
+    problems.push(Problem::new("database.shared_path", why));
 }
 
 fn is_http(address: &str) -> bool {

@@ -51,6 +51,9 @@ pub struct Database {
     /// `install_path` itself or a parent of it. If the linked directory has other files, releases
     /// must be archives.
     pub release_link: Option<PathBuf>,
+    /// The binary that the database shared with other nodes when it was adopted. The node's first
+    /// update moves it to `install_path`, and never changes this file.
+    pub shared_path: Option<PathBuf>,
     /// The database's arguments, without the program name.
     #[serde(default)]
     pub arguments: Vec<String>,
@@ -144,6 +147,7 @@ impl Database {
     /// Returns where the binary is installed and which path an update replaces.
     pub fn install(&self) -> Install {
         Install::new(self.install_path.clone(), self.release_link.clone())
+            .with_shared(self.shared_path.clone())
     }
 
     /// Returns the database's data directory, if `data_dir` or `arguments` specifies one.

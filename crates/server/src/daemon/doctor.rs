@@ -28,9 +28,9 @@ use aegis_updates_host::binary::{free_space, require_writable};
 use aegis_updates_host::installation::install::Install;
 use aegis_updates_host::installation::marker;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
-use aegis_updates_host::process::proc;
 use aegis_updates_host::process::subprocess;
 use aegis_updates_host::process::systemd::unit_of;
+use aegis_updates_host::process::{pm2_shell_command, proc};
 use aegis_updates_host::storage::files;
 use futures_util::future::{BoxFuture, join_all};
 use rustix::fs::StatVfsMountFlags;
@@ -357,7 +357,10 @@ fn check_sandbox(config: &Config, unit: &DaemonUnit) -> Option<String> {
 }
 
 fn check_binary_not_shared(config: &Config) -> Option<String> {
-    let pid = proc::find_database(&config.database.install(), host::port(config)?)?;
+    let install = config.database.install();
+    // An update leaves `database.shared_path` unchanged.
+    let pid = proc::find_database(&install, host::port(config)?)
+        .filter(|pid| !proc::runs_shared(*pid, &install))?;
     let other = *proc::others_running_same_binary(pid).first()?;
     Some(format!(
         "the database shares {} with process {other}, so an update would change both. Run `aegis-updates adopt` for \
@@ -455,8 +458,14 @@ async fn check_process_manager(config: &Config, path: &Path) -> Option<String> {
         Ok(None) => {
             let unit = config.database.unit.as_deref().unwrap_or("NAME");
             let (start, log) = match config.database.manager {
-                Some(Manager::Systemd) => ("systemctl start", "journalctl -u"),
-                Some(Manager::Pm2) => ("pm2 start", "pm2 logs"),
+                Some(Manager::Systemd) => {
+                    ("systemctl start".to_owned(), "journalctl -u".to_owned())
+                }
+                Some(Manager::Pm2) => {
+                    let home = config.database.pm2_home.as_deref();
+                    let pm2 = home.map_or_else(|| "pm2".to_owned(), pm2_shell_command);
+                    (format!("{pm2} start"), format!("{pm2} logs"))
+                }
                 _ => return Some("the database is not running".to_owned()),
             };
             Some(if manager.manager_status().await.stopped_by_operator {

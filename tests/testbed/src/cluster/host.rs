@@ -228,6 +228,7 @@ impl Host {
             node_id: None,
             install_path: self.install_path(),
             release_link: self.release_link.clone(),
+            shared_path: None,
             arguments: [
                 "--host",
                 &self.ports.database.ip.to_string(),

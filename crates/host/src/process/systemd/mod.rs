@@ -6,6 +6,7 @@
 
 mod drift;
 mod ownership;
+pub(super) mod program;
 mod setup;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ pub use self::ownership::{started_process, unit_of};
 use super::detect::DetectedManager;
 use super::external::{ServiceBackend, ServiceState, ServiceStatus, run};
 use super::launch_inputs::LaunchInputs;
+use super::relocation::Relocation;
 use super::{Error, proc};
 use crate::installation::install::Install;
 use crate::storage::files;
@@ -174,6 +176,7 @@ fn service_status(unit: &str, properties: &Properties, processes: UnitProcesses)
     let changes = || processes.direct.as_ref()?.drift(unit, properties);
     ServiceStatus {
         pid: processes.database,
+        program: properties.program(),
         state,
         auto_restart,
         restart_delay: parse_time_span(properties.get("RestartUSec")).unwrap_or_default(),
@@ -290,9 +293,10 @@ impl ServiceBackend for Systemd {
         install: &'a Install,
     ) -> BoxFuture<'a, Result<ServiceStatus, Error>> {
         Box::pin(async move {
-            let properties = self.properties().await?;
+            let mut properties = self.properties().await?;
             let (unit, install) = (self.unit.clone(), install.clone());
             let status = files::run_blocking(move || {
+                properties.hide_relocation(&install);
                 let processes =
                     UnitProcesses::read(&unit, &properties, &install.executable_paths());
                 service_status(&unit, &properties, processes)
@@ -356,6 +360,11 @@ impl ServiceBackend for Systemd {
 
     fn restart(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(self.run_systemctl(&["restart", "--no-block"]))
+    }
+
+    fn relocation(&self) -> Option<Relocation> {
+        let unit = self.unit.clone();
+        Some(Relocation::Systemd { unit })
     }
 
     fn stop(&self) -> BoxFuture<'_, Result<(), Error>> {

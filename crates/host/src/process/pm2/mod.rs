@@ -4,17 +4,24 @@
 //! It runs `pm2` as the user who owns the PM2 daemon, and only while that daemon is running.
 //! Otherwise `pm2` would start a new daemon, along with every process saved there.
 
+mod advice;
+pub(super) mod dump;
+mod rpc;
+
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use tokio::process::Command;
 
+use self::advice::DRAIN_FIRST;
+pub use self::advice::pm2_shell_command;
 use super::external::{ServiceBackend, ServiceState, ServiceStatus, run, run_unchecked};
 use super::launch_inputs::LaunchInputs;
+use super::relocation::Relocation;
 use super::{Error, proc};
 use crate::installation::install::Install;
 use crate::storage::files;
@@ -49,12 +56,14 @@ struct Pm2Daemon {
 struct ProcessEntry {
     name: String,
     pid: Option<u32>,
+    pm_id: Option<u64>,
     pm2_env: Pm2Env,
 }
 
 #[derive(Debug, Deserialize)]
 struct Pm2Env {
     status: String,
+    pm_exec_path: Option<PathBuf>,
     #[serde(default = "default_true")]
     autorestart: bool,
     /// A boolean or a list of directories.
@@ -80,6 +89,18 @@ const fn default_true() -> bool {
 
 fn as_number(value: &Value) -> Option<u64> {
     value.as_u64().or_else(|| value.as_str()?.parse().ok())
+}
+
+/// Returns the settings that move an application to `program` and let it save its data at a stop.
+/// They also belong in its `env`, which PM2 copies over the settings at every start.
+fn relocated_settings(program: &Path, kill_timeout: &Value) -> Map<String, Value> {
+    let kill_timeout = as_number(kill_timeout)
+        .unwrap_or(0)
+        .max(MIN_KILL_TIMEOUT_MS);
+    Map::from_iter([
+        ("pm_exec_path".to_owned(), program.to_string_lossy().into()),
+        ("kill_timeout".to_owned(), kill_timeout.into()),
+    ])
 }
 
 impl Pm2 {
@@ -118,8 +139,9 @@ impl Pm2 {
         let pm2_daemon = files::run_blocking(move || pm2_daemon(&home)).await;
         let Some(pm2_daemon) = pm2_daemon else {
             return Err(self.error(format!(
-                "PM2 is not running in {}; run `pm2 resurrect` to start it with its saved processes",
-                self.home.display()
+                "PM2 is not running in {}; run `{} resurrect` to start it with its saved processes",
+                self.home.display(),
+                pm2_shell_command(&self.home)
             )));
         };
         let program = pm2_daemon.find_cli().ok_or_else(|| {
@@ -155,7 +177,8 @@ impl Pm2 {
     }
 
     fn parse_process_list(&self, output: &str) -> Result<ServiceStatus, Error> {
-        self.find_entry(output).map(ProcessEntry::into_status)
+        let entry = self.find_entry(output)?;
+        Ok(entry.into_status(&pm2_shell_command(&self.home)))
     }
 
     fn find_entry(&self, output: &str) -> Result<ProcessEntry, Error> {
@@ -177,9 +200,11 @@ impl Pm2 {
 }
 
 impl ProcessEntry {
-    fn into_status(self) -> ServiceStatus {
+    /// `pm2` is the start of the commands that the status suggests.
+    fn into_status(self, pm2: &str) -> ServiceStatus {
         let Pm2Env {
             status,
+            pm_exec_path,
             autorestart,
             watch,
             kill_timeout,
@@ -206,24 +231,25 @@ impl ProcessEntry {
         let name = &self.name;
         let stop_blocker = kills_early.then(|| {
             format!(
-                "PM2 could kill the database while it is saving data; run `pm2 restart {name} --kill-timeout {MIN_KILL_TIMEOUT_MS}`"
+                "PM2 could kill the database while it is saving data; run `{pm2} restart {name} --kill-timeout {MIN_KILL_TIMEOUT_MS}`. {DRAIN_FIRST}"
             )
         });
         // Drift is a setting that makes a restart unsafe, so that it needs an operator's consent.
         let drift = match (watches_files, kills_early && !autorestart) {
             (true, _) => Some(format!(
                 "PM2 watches the database's files and would restart it as soon as the binary is replaced; run \
-                 `pm2 restart {name} --watch` to turn watching off"
+                 `{pm2} restart {name} --watch` to turn watching off. {DRAIN_FIRST}"
             )),
             (_, true) => Some(format!(
                 "PM2 does not restart the database automatically and could kill it while it is saving data; enable \
-                 autorestart, or run `pm2 restart {name} --kill-timeout {MIN_KILL_TIMEOUT_MS}`"
+                 autorestart, or run `{pm2} restart {name} --kill-timeout {MIN_KILL_TIMEOUT_MS}`. {DRAIN_FIRST}"
             )),
             _ => None,
         };
         ServiceStatus {
             pid,
             state,
+            program: pm_exec_path,
             auto_restart: autorestart,
             restart_delay: Duration::from_millis(
                 as_number(&restart_delay)
@@ -292,7 +318,7 @@ impl ServiceBackend for Pm2 {
     }
 
     fn log_command(&self) -> String {
-        format!("pm2 logs {}", self.name)
+        format!("{} logs {}", pm2_shell_command(&self.home), self.name)
     }
 
     fn log_tail(&self, lines: usize) -> BoxFuture<'_, Result<String, Error>> {
@@ -316,7 +342,11 @@ impl ServiceBackend for Pm2 {
     }
 
     fn start_command(&self) -> Option<String> {
-        Some(format!("pm2 restart {}", self.name))
+        Some(format!(
+            "{} restart {}",
+            pm2_shell_command(&self.home),
+            self.name
+        ))
     }
 
     fn query_status<'a>(
@@ -341,6 +371,32 @@ impl ServiceBackend for Pm2 {
         Box::pin(self.request("restart"))
     }
 
+    fn relocation(&self) -> Option<Relocation> {
+        let (name, home) = (self.name.clone(), self.home.clone());
+        Some(Relocation::Pm2 { name, home })
+    }
+
+    fn restart_from<'a>(&'a self, program: &'a Path) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            let failed =
+                |why: &str| self.error(format!("failed to start {}: {why}", program.display()));
+            let entry = self.find_entry(&self.run_pm2(&["jlist"]).await?)?;
+            let home = self.home.clone();
+            let daemon = files::run_blocking(move || pm2_daemon(&home)).await;
+            let daemon = daemon.ok_or_else(|| failed("PM2 has exited"))?;
+            let id = entry.pm_id.ok_or_else(|| failed("the process has no ID"))?;
+            let settings = relocated_settings(program, &entry.pm2_env.kill_timeout);
+            let sent = rpc::restart(&self.home, daemon.pid, id, settings).await;
+            sent.map_err(|error| failed(&error.to_string()))?;
+            let entry = self.find_entry(&self.run_pm2(&["jlist"]).await?)?;
+            if entry.pm2_env.pm_exec_path.as_deref() == Some(program) {
+                Ok(true)
+            } else {
+                Err(failed("PM2 kept the previous path"))
+            }
+        })
+    }
+
     fn stop(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(self.request("stop"))
     }
@@ -357,7 +413,8 @@ impl ServiceBackend for Pm2 {
         orphaned.then(|| {
             format!(
                 "the PM2 daemon that started the database (PID {pid}) has exited, and writes may be lost; stop process \
-                 {pid}, then run `pm2 resurrect`"
+                 {pid}, then run `{} resurrect`",
+                pm2_shell_command(&self.home)
             )
         })
     }
@@ -379,6 +436,7 @@ mod tests {
         );
         let expected = ServiceStatus {
             pid: Some(7),
+            program: None,
             state: ServiceState::Up,
             auto_restart: true,
             restart_delay: Duration::ZERO,

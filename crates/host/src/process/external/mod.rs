@@ -9,8 +9,10 @@
 //! The daemon stops the database through the manager instead if it must stay down, or if the
 //! manager does not restart it automatically.
 
+mod relocation;
+
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -24,6 +26,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::dependents::Dependents;
 use super::detect::{DetectedManager, describe_move, detect_manager, serving_process};
 use super::launch_inputs::LaunchInputs;
+use super::relocation::{PendingRelocation, Relocation};
 use super::start_attempt::{Decision, StartAttempt};
 use super::{
     Error, FAILURE_LOG_LINES, ProcessIdentity, ProcessManager, StopMethod, format_failure, proc,
@@ -97,6 +100,17 @@ pub trait ServiceBackend: Send + Sync + 'static {
     /// daemon dies. Used if the manager does not restart processes automatically.
     fn restart(&self) -> BoxFuture<'_, Result<(), Error>>;
 
+    /// Identifies the service's saved configuration, if its program can be changed.
+    fn relocation(&self) -> Option<Relocation> {
+        None
+    }
+
+    /// Changes the service's program and restarts it gracefully, in a single request. Returns
+    /// `false` and does nothing if the manager takes the program from its saved configuration.
+    fn restart_from<'a>(&'a self, _program: &'a Path) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async { Ok(false) })
+    }
+
     /// Stops the database and keeps it stopped until `start`.
     fn stop(&self) -> BoxFuture<'_, Result<(), Error>>;
 
@@ -116,6 +130,8 @@ pub struct ServiceStatus {
     /// The PID of the database, or of a wrapper script that started it.
     pub pid: Option<u32>,
     pub state: ServiceState,
+    /// The program that the next start executes, if known.
+    pub(super) program: Option<PathBuf>,
     /// Whether the manager restarts the database automatically after a SIGTERM.
     pub auto_restart: bool,
     /// How long the manager waits before such a restart.
@@ -142,6 +158,7 @@ impl ServiceStatus {
     pub(super) fn new(state: ServiceState) -> Self {
         Self {
             pid: None,
+            program: None,
             state,
             auto_restart: true,
             restart_delay: Duration::ZERO,
@@ -177,6 +194,8 @@ pub struct ExternalManager {
     stop_record_path: PathBuf,
     /// The file that records the `LaunchInputs` of the running process.
     baseline_path: PathBuf,
+    /// An empty file that exists once the database has moved from a shared binary to its own.
+    relocated_path: PathBuf,
     dependents: Dependents,
     stop_method: StopMethod,
     port: Option<u16>,
@@ -191,16 +210,13 @@ struct Cache {
 
 impl ExternalManager {
     /// `data_dir` is the daemon's data directory, not the database's.
-    pub fn new(
-        backend: impl ServiceBackend,
-        install: impl Into<Install>,
-        data_dir: &std::path::Path,
-    ) -> Self {
+    pub fn new(backend: impl ServiceBackend, install: impl Into<Install>, data_dir: &Path) -> Self {
         Self {
             backend: Box::new(backend),
             install: install.into(),
             stop_record_path: data_dir.join("told-to-end.json"),
             baseline_path: data_dir.join("launch-inputs.json"),
+            relocated_path: data_dir.join("relocated"),
             dependents: Dependents::new(data_dir),
             stop_method: StopMethod::default(),
             port: None,
@@ -337,17 +353,23 @@ impl ExternalManager {
             .record(&*self.backend, Some(identity))
             .await?;
         self.record_stop(identity).await?;
-        let result = match status.auto_restart {
-            _ if stays_down => self.backend.stop().await,
-            true => identity
-                .signal(self.stop_method.signal.to_signal())
-                .map_err(|error| Error::Io(io_context("signal", "the database".as_ref())(error))),
-            false => match self.backend.restart().await {
-                // The command can time out just before the process exits. `start` checks the rest.
-                Err(_) if !identity.is_running() => Ok(()),
-                result => result,
-            },
+        let stop = async {
+            match status.auto_restart {
+                _ if stays_down => self.backend.stop().await,
+                _ if self.leave_shared(&status).await? => Ok(()),
+                true => identity
+                    .signal(self.stop_method.signal.to_signal())
+                    .map_err(|error| {
+                        Error::Io(io_context("signal", "the database".as_ref())(error))
+                    }),
+                false => match self.backend.restart().await {
+                    // The command can time out just before the process exits. `start` checks the rest.
+                    Err(_) if !identity.is_running() => Ok(()),
+                    result => result,
+                },
+            }
         };
+        let result = stop.await;
         if result.is_err() {
             // With the record in place, no later plan would ask this process to stop.
             let path = self.stop_record_path.clone();
@@ -372,6 +394,7 @@ impl ExternalManager {
                     let status = self.refresh_status().await?;
                     match attempt.decide(&status, queried_at, began.elapsed()) {
                         Decision::Wait => {}
+                        Decision::RequestStart if self.leave_shared(&status).await? => {}
                         Decision::RequestStart => {
                             self.backend.start(status.state).await?;
                             attempt.record_request(began.elapsed());
@@ -420,7 +443,10 @@ impl ExternalManager {
         let (status, problem) = match status {
             Ok(status) => (
                 Some(status),
-                identity.and_then(|identity| self.backend.orphan_warning(identity.pid)),
+                identity.and_then(|ProcessIdentity { pid, .. }| {
+                    let orphaned = self.backend.orphan_warning(pid);
+                    orphaned.or_else(|| self.shared_start_warning(pid))
+                }),
             ),
             Err(error) => (None, Some(error.to_string())),
         };
@@ -447,6 +473,10 @@ impl ProcessManager for ExternalManager {
         Box::pin(self.find())
     }
 
+    fn pending_relocation(&self) -> BoxFuture<'_, Result<Option<PendingRelocation>, Error>> {
+        Box::pin(self.find_pending_relocation())
+    }
+
     fn check_can_stay_stopped(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             match self.refresh_status().await?.stop_blocker {
@@ -466,6 +496,10 @@ impl ProcessManager for ExternalManager {
                 // The manager may be about to restart the database.
                 return if stays_down {
                     self.backend.stop().await
+                } else if self.install.shared().is_some() {
+                    self.leave_shared(&self.refresh_status().await?)
+                        .await
+                        .map(drop)
                 } else {
                     Ok(())
                 };
@@ -507,6 +541,7 @@ impl ProcessManager for ExternalManager {
                 .filter(|identity| identity.is_running());
             if let Some(running) = running {
                 self.dependents.start(&*self.backend, running).await?;
+                self.record_relocation(running).await?;
             }
             Ok(None)
         })
