@@ -314,6 +314,7 @@ impl RealHost {
             Drain => Effect::Drain { hooks, timeout },
             WaitDrained => Effect::WaitDrained { timeout },
             Flush => Effect::Flush {
+                for_reboot: false,
                 timeout,
                 hands_over_work: false,
             },

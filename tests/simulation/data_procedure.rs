@@ -3,6 +3,7 @@
 mod lossless;
 mod missed_writes;
 mod other_files;
+mod reboots;
 mod shortfalls;
 mod whole_copy;
 

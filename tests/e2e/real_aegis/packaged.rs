@@ -6,6 +6,7 @@
 //! still stopping. The daemon therefore cannot stop the database through the process manager.
 
 mod firewall;
+mod reboots;
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;

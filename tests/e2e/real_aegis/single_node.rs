@@ -21,6 +21,7 @@ use crate::rounds::data::releases::with_hook;
 
 const CARRIED_ALL: &str = "carried 20 secrets and the shield's settings across the restart";
 const NEEDS_CONSENT: &str = "add --accept-loss vault";
+const DRAIN: &str = "node drain n1 --reason kernel --allow-downtime --drain-grace 100ms";
 /// The value that the bad release blanks.
 const PRECIOUS: &str = "precious";
 const UNCLAIMED_FILE: &str = "future-model.bin";
@@ -49,6 +50,7 @@ async fn plans_keep_what_can_be_exported_and_report_the_rest() {
     release_that_blanks_values_is_refused(&node, &binary).await;
     good_release_needs_no_flag(&node, &binary, &expected).await;
     transit_key_needs_consent(&node, &expected).await;
+    drain_keeps_secrets_across_a_restart(&node, &expected).await;
     crash_is_reported_as_a_loss(&node).await;
     secrets_that_are_not_exported_need_consent(&mut node).await;
 }
@@ -97,6 +99,41 @@ async fn transit_key_needs_consent(node: &Node, expected: &Expected) {
     expected.assert_kept(node, "after the restart").await;
 }
 
+async fn drain_keeps_secrets_across_a_restart(node: &Node, expected: &Expected) {
+    let notes = [
+        "exported 20 secrets and the shield's settings",
+        "You can reboot the host now",
+    ];
+    assert_output(&node.run_plan(DRAIN).await, 0, &notes);
+    let doctor = format!("doctor --config {}", node.path("config.toml").display());
+    let checks = node.run_json(&doctor).await["checks"].to_string();
+    assert!(
+        checks.contains("login") && !checks.contains("carried.json"),
+        "{checks}"
+    );
+
+    // The daemon stores its state after each export.
+    let read_state = || fs::read(node.path(EXPORT_FILE).with_file_name("state.json")).unwrap();
+    let state = read_state();
+    node.client.write(Model::Vault, 777).await.unwrap();
+    wait_until(WAIT_TIMEOUT, "the new secret is exported", async || {
+        read_state() != state
+    })
+    .await;
+    let pid = processes::database(&node.path("data")).unwrap();
+    assert!(processes::signal(pid, Signal::TERM));
+    wait_until(WAIT_TIMEOUT, "the database has restarted", async || {
+        processes::database(&node.path("data")).is_some_and(|it| it != pid)
+            && node.client.get("vault/status").await.is_ok()
+    })
+    .await;
+    assert_output(&node.run("node undrain n1").await, 0, &[]);
+    let is_deleted = async || !node.path(EXPORT_FILE).exists();
+    wait_until(WAIT_TIMEOUT, "the export is deleted", is_deleted).await;
+    expected.assert_kept(node, "after the drain").await;
+    assert!(node.client.read(Model::Vault).await.contains(&777));
+}
+
 async fn crash_is_reported_as_a_loss(node: &Node) {
     let is_deleted = async || !node.path(EXPORT_FILE).exists();
     wait_until(WAIT_TIMEOUT, "the export is deleted", is_deleted).await;
@@ -133,6 +170,8 @@ async fn secrets_that_are_not_exported_need_consent(node: &mut Node) {
         "add --accept-loss consent,vault",
     ];
     assert_output(&node.restart("").await, FAILED, &phrases);
+    let warnings = ["A reboot can still lose data", "the vault is sealed"];
+    assert_output(&node.run_plan(DRAIN).await, 0, &warnings);
 }
 
 /// Adds records that only a comparison of values protects, and records that may differ harmlessly

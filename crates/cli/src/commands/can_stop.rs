@@ -31,6 +31,9 @@ pub async fn can_stop(session: &Session, node: &str, wait: bool) -> CommandResul
                 note!(
                     "{node} can be stopped now. Stop only one host at a time, and check again before the next"
                 );
+                note!(
+                    "Stopping Aegis can lose its secrets unless the node is drained: `aegis-updates node drain {node} --reason TEXT`"
+                );
                 return Ok(Exit::Reached);
             }
             Ok(Some(why)) => why,

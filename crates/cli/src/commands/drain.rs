@@ -9,6 +9,7 @@ use aegis_updates_api::nodes::{NodeResponse, Undrain};
 use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{CreatePlan, Preview};
 use aegis_updates_core::base::duration::{Millis, format_duration};
+use aegis_updates_core::data::procedure::REBOOT_WARNING;
 use aegis_updates_core::plans::spec::Kind;
 use clap::Args;
 use serde_json::Value;
@@ -17,6 +18,7 @@ use tokio::time::{Instant, sleep};
 use super::roll::{blocking_reasons, run_plan, with_warnings};
 use super::{plan, watch};
 use crate::exit::{Exit, Failure};
+use crate::options::data_policy::notes;
 use crate::options::strategy::StrategyArgs;
 use crate::output::term::note;
 use crate::{CommandResult, Session};
@@ -159,18 +161,26 @@ pub async fn undrain(session: &Session, node: &str) -> CommandResult {
     outcome
 }
 
-/// Renders the message that the node is drained and its host is ready for maintenance.
+/// Renders the message that the node is drained, with what a reboot keeps and loses.
 pub(crate) fn drained_report(plan: &Plan) -> Vec<String> {
     let names: Vec<&str> = plan.nodes.iter().map(|node| node.node.as_str()).collect();
     let (names, remaining) = (
         names.join(", "),
         format_duration(plan.returns_in_ms.unwrap_or_default()),
     );
-    vec![
-        format!(
-            "{names} is drained and its database is still running. You can reboot the host now."
-        ),
+    let mut findings = plan.nodes.iter().flat_map(|node| &node.data_notes);
+    let advice = if findings.any(|note| note.starts_with(REBOOT_WARNING)) {
+        "A reboot can still lose data."
+    } else {
+        "You can reboot the host now."
+    };
+    let mut lines = vec![format!(
+        "{names} is drained and its database is still running. {advice}"
+    )];
+    lines.extend(notes(plan));
+    lines.extend([
         format!("It returns to rotation automatically in {remaining}. To return it sooner, run:"),
         format!("    aegis-updates node undrain {names}"),
-    ]
+    ]);
+    lines
 }

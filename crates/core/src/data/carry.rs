@@ -12,6 +12,7 @@ use super::host::Fence;
 use super::reading::Loss;
 use super::records::is_unbroken;
 use super::unknown::Unknown;
+use crate::base::digest::Digest;
 
 /// What `Export::has_settings` stands for, in messages.
 pub const SETTINGS: &str = "the shield's lists and policy";
@@ -26,6 +27,15 @@ pub struct Run {
     /// The process ID and the start time in clock ticks.
     pub id: (u32, u64),
     pub started_unix_ms: u64,
+    /// A service can get the same `id` in two boots. Earlier releases do not record this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub boot: Option<Digest>,
+}
+
+impl Run {
+    pub fn is_from_another_boot(&self, boot: Option<Digest>) -> bool {
+        self.boot.zip(boot).is_some_and(|(own, other)| own != other)
+    }
 }
 
 /// What a host can tell about the database's memory without a login.
@@ -118,19 +128,30 @@ impl Carry {
         });
     }
 
+    /// Whether the holder has written its vault since the last export or import, given when the
+    /// vault's files were last written.
+    pub fn has_changed(&self, written_unix_ms: Option<u64>) -> bool {
+        self.holder.as_ref().is_some_and(|it| {
+            written_unix_ms.filter(|at_ms| *at_ms >= it.run.started_unix_ms) != it.written_unix_ms
+        })
+    }
+
     /// Whether the holder has changed no secret since the export.
     pub(super) fn is_export_current(&self, memory: MemoryState) -> bool {
-        let is_unchanged =
-            |it: &Holder| memory.written_since_start_of(it.run) == it.written_unix_ms;
         self.export.secrets > 0
             && !self.is_export_partial
-            && self.holder.as_ref().is_some_and(is_unchanged)
+            && self.holder.is_some()
+            && !self.has_changed(memory.written_unix_ms)
     }
 
     /// Records what follows if the holder has exited.
     pub(super) fn note_exit(&mut self, memory: MemoryState, fence: Option<&Fence>) {
         let is_current = self.is_export_current(memory);
-        let has_exited = |it: &mut Holder| memory.run.is_none_or(|run| run.id != it.run.id);
+        let has_exited = |it: &mut Holder| {
+            memory
+                .run
+                .is_none_or(|run| run.id != it.run.id || it.run.is_from_another_boot(run.boot))
+        };
         let Some(holder) = self.holder.take_if(has_exited) else {
             return;
         };
@@ -143,5 +164,29 @@ impl Carry {
         } else {
             memory.written_since_start_of(holder.run).is_some()
         };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn same_process_id_after_a_reboot_needs_the_import() {
+        let memory = |boot: Option<&str>| MemoryState {
+            run: Some(Run {
+                id: (400, 250),
+                started_unix_ms: 0,
+                boot: boot.map(|it| Digest::of(it.as_bytes())),
+            }),
+            written_unix_ms: Some(1),
+        };
+        for (boot, is_due) in [(Some("last"), true), (Some("this"), false), (None, false)] {
+            let mut carry = Carry::default();
+            carry.export.secrets = 1;
+            carry.follow(memory(boot), None);
+            carry.note_exit(memory(Some("this")), None);
+            assert_eq!(carry.is_import_due, is_due);
+        }
     }
 }

@@ -172,7 +172,7 @@ fn join<T: ToString>(parts: impl IntoIterator<Item = T>, separator: &str) -> Str
     parts.join(separator)
 }
 
-fn describe_export(
+pub(super) fn describe_export(
     Export {
         secrets,
         has_settings,
@@ -208,6 +208,11 @@ impl fmt::Display for Hold {
                 if let Some(why) = login {
                     write!(f, "{why}. Correct that and try again, which loses nothing. Without a login, ")?;
                 }
+                let advice = match action {
+                    _ if losses.iter().any(Loss::is_unsaved) => UNSAVED_ADVICE,
+                    Action::RestartInMemory => "To update only the other nodes, list them in --nodes. ",
+                    Action::Restart | Action::Rollback => "",
+                };
                 let action = match action {
                     Action::Restart => "the restart",
                     Action::RestartInMemory => {
@@ -215,8 +220,6 @@ impl fmt::Display for Hold {
                     }
                     Action::Rollback => "the rollback",
                 };
-                let has_unsaved = losses.iter().any(Loss::is_unsaved);
-                let advice = if has_unsaved { UNSAVED_ADVICE } else { "" };
                 let losses = join(losses, "; ");
                 write!(f, "{action} would lose data ({losses}). {advice}{consent}")
             }

@@ -18,6 +18,7 @@ use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host};
 use crate::plans::plan::{Plan, Status};
 use crate::plans::progress::{self, Progress, Step};
+use crate::plans::spec::Kind;
 use crate::plans::strategy::Strategy;
 use crate::state_machine::commands::{
     Command, FailNode, HandleUnreachable, RecordUnreachable, RevertNode,
@@ -210,6 +211,8 @@ fn fail_if_overdue(
                 None => deadlines.verify,
             };
             let extra_ms = match step {
+                // An operator's drain ends with the export of the secrets.
+                Some(Step::Draining) if plan.kind == Kind::Drain => deadlines.flush.0,
                 Some(Step::Verifying) => verifying_max.0.saturating_sub(deadline.0),
                 // In a hard fork (an update that restarts all nodes together), none can rejoin
                 // until the last one is verified.

@@ -90,6 +90,10 @@ pub enum Effect {
         #[serde(default)]
         #[serde(rename = "delegates")]
         hands_over_work: bool,
+        /// Instead, export what only the process holds, because an operator is about to stop it.
+        /// Returns `EffectOutput::Data` if the database can hold such data.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        for_reboot: bool,
     },
     /// Ensures that a verified copy of this binary is saved, copying it from `/proc/PID/exe` if
     /// necessary.

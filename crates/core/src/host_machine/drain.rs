@@ -13,16 +13,19 @@ use super::input::{Failure, FailureKind, HealthProbe};
 use super::ledger::Work;
 use super::part::{DrainPart, FilesPart, FlushPart};
 use super::work::answer_if_satisfied;
-use super::{data_checks, probes, revert, work};
+use super::{data_checks, probes, reports, revert, work};
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
+use crate::data::procedure::RebootNote;
+use crate::data::unknown::Unknown;
 use crate::fleet::intent::Goal;
-use crate::fleet::observation::IntentResult;
+use crate::fleet::observation::{IntentResult, Report};
 use crate::plans::deadlines::InFlight;
 use crate::plans::progress::Step;
 
 /// Takes the node out of rotation: fails readiness, waits up to `drain_grace`
-/// for load balancers to notice, drains, and waits for client connections to close.
+/// for load balancers to notice, drains, and waits for client connections to close. An
+/// operator's drain then exports the secrets.
 pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
     let deadlines = &work.intent.deadlines;
     let next_step = match work.intent.goal {
@@ -56,13 +59,43 @@ pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &Hea
         DrainPart::AwaitClients
             if matches!(deadlines.in_flight, InFlight::Abort | InFlight::Delegate) =>
         {
-            work::enter(context, next_step)
+            context.next_part()
         }
         DrainPart::AwaitClients => context.run_for_work(Effect::WaitDrained {
             timeout: deadlines.drain,
         }),
-        DrainPart::Done => work::enter(context, next_step),
+        DrainPart::Export if next_step == Step::Drained => context.run_for_work(Effect::Flush {
+            timeout: deadlines.flush,
+            hands_over_work: false,
+            for_reboot: true,
+        }),
+        DrainPart::Export | DrainPart::Done => work::enter(context, next_step),
     }
+}
+
+/// Reports what a reboot keeps and loses. The node then needs a `Compare`, which imports the export
+/// before clients return.
+pub(super) fn export_done(context: &mut StepContext, notes: &[String]) {
+    context.ledger.is_unverified = true;
+    if !notes.is_empty() {
+        report_notes(context, notes.to_vec());
+    }
+}
+
+/// Reports the failure, because the drain of an unhealthy database continues without its export.
+pub(super) fn export_failed(context: &mut StepContext, failure: &Failure) {
+    let note = RebootNote::NotExported(Unknown::failed(&failure.detail));
+    report_notes(context, vec![note.to_string()]);
+}
+
+fn report_notes(context: &mut StepContext, notes: Vec<String>) {
+    reports::report(
+        context,
+        Report::Data {
+            notes,
+            pause: false,
+        },
+    );
 }
 
 /// Waits until an operator's drain ends. A reboot or a quorum loss does not end it, because
@@ -133,6 +166,7 @@ pub(super) fn drive_flushing(context: &mut StepContext, work: &Work, probe: &Hea
         FlushPart::Flush => context.run_for_work(Effect::Flush {
             timeout: work.intent.deadlines.flush,
             hands_over_work: work.intent.deadlines.in_flight == InFlight::Delegate,
+            for_reboot: false,
         }),
         FlushPart::Done => work::enter(context, Step::BackingUp),
     }

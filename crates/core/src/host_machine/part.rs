@@ -57,8 +57,8 @@ parts! {
     /// binary instead.
     FilesPart { BackUp = 0, Prepare = 1; Done = 2 }
 
-    /// The parts of `Draining`.
-    DrainPart { Drain = 0, AwaitClients = 1; Done = 2 }
+    /// The parts of `Draining`. Only an operator's drain has an `Export`.
+    DrainPart { Drain = 0, AwaitClients = 1, Export = 2; Done = 3 }
 
     /// The parts of `Flushing`.
     FlushPart { Flush = 0; Done = 1 }
@@ -124,7 +124,8 @@ mod tests {
         assert_stored_as(&[
             (DrainPart::Drain, 0),
             (DrainPart::AwaitClients, 1),
-            (DrainPart::Done, 2),
+            (DrainPart::Export, 2),
+            (DrainPart::Done, 3),
         ]);
         assert_stored_as(&[(FlushPart::Flush, 0), (FlushPart::Done, 1)]);
         assert_stored_as(&[

@@ -12,7 +12,7 @@ use super::context::StepContext;
 use super::data_checks::DataEffect;
 use super::input::{EffectOutput, Failure, HealthProbe, Process};
 use super::ledger::{Phase, Work};
-use super::{data_checks, exits, reports};
+use super::{data_checks, drain, exits, reports};
 use crate::base::digest::Digest;
 use crate::base::limits::{ISOLATED_AFTER, PROBE_AGE_MAX};
 use crate::fleet::intent::Goal;
@@ -221,6 +221,12 @@ pub(super) fn record_effect_result(
         (Err(failure), Effect::Data(DataEffect::Compare)) => {
             return data_checks::comparison_failed(context, failure);
         }
+        (
+            Err(failure),
+            Effect::Flush {
+                for_reboot: true, ..
+            },
+        ) => return drain::export_failed(context, failure),
         (Err(_), _) => return,
     };
     match (completed_effect, output) {
@@ -250,6 +256,9 @@ pub(super) fn record_effect_result(
             }
         }
         (Effect::Data(effect), _) => data_checks::data_effect_done(context, effect, output),
+        (Effect::Flush { .. }, EffectOutput::Data(outcome)) => {
+            drain::export_done(context, &outcome.notes)
+        }
         (Effect::Stop { .. }, _) => forget_process(context),
         (Effect::Start { .. }, EffectOutput::Started { process, digest }) => {
             forget_process(context);

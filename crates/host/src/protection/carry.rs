@@ -5,6 +5,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::carry::{
     AWAITS_UNSEALING, Export, ExportMode, Exported, MemoryState, Run,
 };
@@ -43,20 +44,23 @@ fn paths(helper: &Helper) -> [PathBuf; 2] {
     [path, unfinished]
 }
 
-/// Describes an export that is on this host, for `doctor`.
+/// Describes an export whose import is overdue, for `doctor`. Any other export is a normal part of a
+/// plan or a drain, and the daemon deletes it afterwards.
 pub async fn remaining_export(helper: &Helper) -> Option<String> {
     let path = paths(helper).into_iter().find(|path| path.exists())?;
-    let state = State::load(helper).await;
-    let advice = if state.is_ok_and(|it| !it.records.carry.is_import_due) {
-        "The daemon deletes it when the plan ends"
-    } else {
-        "They are not imported yet. The daemon imports them once the database runs, accepts the login and has \
-         an unsealed vault"
-    };
-    Some(format!(
-        "{} holds secrets or shield settings from before a restart. {advice}",
-        path.display()
-    ))
+    let records = State::load(helper).await.ok().map(|it| it.records);
+    let is_overdue = records.is_none_or(|it| it.carry.is_import_due && it.restart.is_none());
+    is_overdue.then(|| {
+        format!(
+            "{} holds secrets or shield settings that are not imported yet. The daemon imports them once the \
+             database runs, accepts the login and has an unsealed vault",
+            path.display()
+        )
+    })
+}
+
+fn current_boot() -> Option<Digest> {
+    Some(boot_clock::BootClock::read().ok()?.now().boot)
 }
 
 impl Session<'_> {
@@ -66,6 +70,7 @@ impl Session<'_> {
             Some(Run {
                 id: (it.pid, it.start_ticks),
                 started_unix_ms: unix_ms().saturating_sub(age_ms),
+                boot: current_boot(),
             })
         });
         let written_unix_ms = match self.location().map(|it| vault_written_in(&it.path)) {
@@ -257,7 +262,7 @@ async fn read_vault(aegis: &Aegis, mode: ExportMode) -> Result<(Secrets, Vec<Los
 }
 
 /// Reads only metadata, and fails at a link, which only the database's user may follow.
-fn vault_written_in(data_dir: &Path) -> io::Result<Option<u64>> {
+pub(super) fn vault_written_in(data_dir: &Path) -> io::Result<Option<u64>> {
     fs::read_dir(data_dir)?
         .next()
         .ok_or(ErrorKind::NotFound)??;
@@ -281,6 +286,7 @@ impl Protector {
         let has_exited = carry.holder.as_ref().is_some_and(|holder| {
             let (pid, start_ticks) = holder.run.id;
             !ProcessIdentity { pid, start_ticks }.is_running()
+                || holder.run.is_from_another_boot(current_boot())
         });
         let is_due = if has_exited || !carry.lost.is_empty() {
             true
@@ -290,6 +296,7 @@ impl Protector {
         {
             self.adapter.health().await.healthy && !self.is_still_sealed().await
         } else {
+            Box::pin(self.refresh_export(&carry)).await?;
             paths(&self.helper).iter().any(|path| path.exists()) && !is_plan_active()
         };
         if !is_due {

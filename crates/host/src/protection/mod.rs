@@ -5,7 +5,8 @@
 //! this host, and `state` persists its records. `replay` shuts clients out and delivers the writes
 //! that peers replicated meanwhile, `standby` protects such writes for the rest of the plan, and `peers`
 //! observes the other databases. `preview` and `catalog` serve an operator's requests. `counting`
-//! counts the live database, and `carry` keeps what a restart forgets.
+//! counts the live database, and `carry` keeps what a restart forgets. `reboot` does so for an
+//! operator's drain.
 //!
 //! Work that needs more privileges than the daemon's sandbox grants runs in `crate::helper`, which
 //! `launcher` starts.
@@ -17,6 +18,7 @@ pub mod launcher;
 mod own_log;
 mod peers;
 pub mod preview;
+mod reboot;
 mod replay;
 mod session;
 mod standby;

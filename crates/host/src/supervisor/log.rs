@@ -100,7 +100,7 @@ pub(crate) fn current_path(path: &Path, pid: u32) -> io::Result<PathBuf> {
     match rotated() {
         Some(open) if open.to_string_lossy().ends_with(" (deleted)") => Err(io::Error::other(
             "the database writes to a log file that was deleted; use `copytruncate` in its \
-             logrotate rule, and restart the database to reopen the log",
+             logrotate rule, and run `aegis-updates restart` to reopen the log",
         )),
         open => Ok(open.unwrap_or_else(|| path.to_owned())),
     }

@@ -199,6 +199,7 @@ fn report_is_resent_until_applied() {
 fn new_generation_waits_for_running_effect() {
     let mut harness = Harness::new();
     let effect = Effect::Flush {
+        for_reboot: false,
         hands_over_work: false,
         timeout: Harness::deadlines().flush,
     };

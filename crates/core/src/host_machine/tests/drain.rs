@@ -40,6 +40,45 @@ fn drain_expires_without_restart() {
     harness.assert_clean();
 }
 
+#[test]
+fn drain_exports_last_and_imports_before_the_undrain() {
+    let mut harness = drained();
+    assert_eq!(harness.effects.last(), Some(&"flush"));
+    harness.crash();
+    harness.hold("compare_data");
+    harness.applied.drain_over = true;
+    harness.run_for(10_000);
+    assert!(harness.model.drained && !harness.ready);
+    harness.release();
+    assert_eq!(harness.finish(), IntentResult::Undrained);
+    harness.assert_clean();
+}
+
+#[test]
+fn failed_export_fails_only_the_drain_of_a_healthy_database() {
+    for is_healthy in [true, false] {
+        let mut harness = Harness::new();
+        harness
+            .unhealthy
+            .extend((!is_healthy).then(|| old().digest));
+        let failure = Failure::new(FailureKind::Transient, "no response");
+        harness.failures.push(("flush", failure));
+        harness.apply_intent(Goal::Drain);
+        harness.run_for(30_000);
+        assert_eq!(
+            harness.entered_steps().contains(&Step::Drained),
+            !is_healthy
+        );
+        assert_eq!(harness.ready, is_healthy);
+        assert!(
+            harness
+                .reports
+                .iter()
+                .any(|it| matches!(it, Report::Data { .. }))
+        );
+    }
+}
+
 /// Maintenance such as a kernel update reboots the host and stops the database.
 #[test]
 fn drain_survives_reboot_and_quorum_loss() {

@@ -335,8 +335,9 @@ impl Aegis {
 pub fn explain_unavailable(body: &[u8]) -> Option<&'static str> {
     let has_no_admin = String::from_utf8_lossy(body).contains("AEGIS_ADMIN_USERNAME");
     has_no_admin.then_some(
-        "Aegis has no admin user. Restart it with AEGIS_OPEN_BOOTSTRAP=true, or with AEGIS_ADMIN_USERNAME and \
-         AEGIS_ADMIN_PASSWORD, which ends replication",
+        "Aegis has no admin user. Set AEGIS_OPEN_BOOTSTRAP=true, or AEGIS_ADMIN_USERNAME and \
+         AEGIS_ADMIN_PASSWORD, which ends replication. A manual restart can lose the secrets, so apply that with \
+         `aegis-updates restart --allow-drift`, or drain the node first",
     )
 }
 

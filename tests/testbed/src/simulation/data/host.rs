@@ -303,6 +303,7 @@ impl DataHost for ModelHost<'_> {
         let run = Run {
             id: (0, data.started_at),
             started_unix_ms: data.started_at,
+            boot: None,
         };
         Ok(MemoryState {
             run: self.host.model.running.is_some().then_some(run),

@@ -14,15 +14,17 @@
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_core::data::procedure;
 use aegis_updates_core::fleet::intent::Goal;
 use aegis_updates_core::fleet::observation::{IntentResult, Report};
 use aegis_updates_core::host_machine::{
-    DataEffect, Effect, EffectDone, EffectOutput, Failure, FailureKind, Input,
+    DataEffect, DataOutcome, Effect, EffectDone, EffectOutput, Failure, FailureKind, Input,
 };
 use aegis_updates_core::plans::progress::Step;
 
 use super::agent::RunningEffect;
 use super::{Event, World};
+use crate::simulation::data::host::complete;
 use crate::simulation::invariants::{hosts, permits, reversibility};
 
 impl World {
@@ -220,6 +222,16 @@ impl World {
                     return Err(Failure::new(FailureKind::TimedOut, "connections are left"));
                 }
                 self.apply_to_model(id, operation)
+            }
+            Effect::Flush {
+                for_reboot: true, ..
+            } => {
+                let exported =
+                    self.with_data(id, |host| complete(procedure::export_for_reboot(host)));
+                exported
+                    .transpose()
+                    .map_err(|why| Failure::new(FailureKind::Transient, why.to_string()))?;
+                Ok(EffectOutput::Data(DataOutcome::default()))
             }
             Effect::Flush { .. } => {
                 self.hand_over(id)?;

@@ -26,6 +26,9 @@ impl Harness {
                 self.data_copies.extend(copy.map(|copy| copy.binary));
                 self.start_count += u32::from(was_down);
             }
+            Effect::Flush {
+                for_reboot: true, ..
+            } => output = EffectOutput::Data(DataOutcome::default()),
             Effect::AskPeers { .. } => output = EffectOutput::Peers(self.peers.clone()),
             Effect::Data(DataEffect::Protect(_)) => {
                 let protection = Protection {

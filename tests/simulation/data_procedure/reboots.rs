@@ -1,0 +1,91 @@
+//! Cases for a reboot during an operator's drain.
+
+use aegis_updates_core::data::procedure::RebootNote;
+use aegis_updates_testbed::simulation::data::database::Rows;
+
+use super::*;
+
+fn drain(host: &mut ModelHost<'_>) -> Vec<RebootNote> {
+    complete(procedure::export_for_reboot(host)).unwrap()
+}
+
+/// Ends the drain, and returns whether the host reports a loss.
+fn undrain(host: &mut ModelHost<'_>) -> bool {
+    complete(procedure::catch_up(host, false)).unwrap();
+    assert!(host.host.data.export.is_empty());
+    !procedure::lost_in_crash(&host.host.data.records).is_empty()
+}
+
+#[test]
+fn secrets_survive_repeated_reboots() {
+    with_host(DataConfig::default(), |host| {
+        put(host, VAULT, 1);
+        assert!(matches!(drain(host)[..], [RebootNote::Exported(_)]));
+        for _ in 0..2 {
+            crash(host);
+            verify(host).unwrap();
+            assert_eq!(host.host.data.memory[VAULT], Rows::from([(1, 1)]));
+        }
+        assert!(!undrain(host));
+    });
+}
+
+#[test]
+fn export_before_the_import_keeps_older_and_newer_secrets() {
+    with_host(DataConfig::default(), |host| {
+        put(host, VAULT, 1);
+        put(host, VAULT, 2);
+        drain(host);
+        crash(host);
+        host.write(VAULT, Write::Put { key: 2, value: 9 }, false);
+        drain(host);
+        crash(host);
+        undrain(host);
+        assert_eq!(host.host.data.memory[VAULT], Rows::from([(1, 1), (2, 9)]));
+    });
+}
+
+#[test]
+fn secret_written_during_the_drain_is_exported_or_reported() {
+    for is_refreshed in [true, false] {
+        with_host(DataConfig::default(), |host| {
+            put(host, VAULT, 1);
+            drain(host);
+            put(host, VAULT, 2);
+            if is_refreshed {
+                drain(host);
+            }
+            let data = &host.host.data;
+            assert_eq!(
+                data.records.carry.has_changed(data.vault_written_at),
+                !is_refreshed
+            );
+            crash(host);
+            assert_eq!(undrain(host), !is_refreshed);
+            assert_eq!(host.host.data.memory[VAULT].contains_key(&2), is_refreshed);
+        });
+    }
+}
+
+#[test]
+fn refused_export_is_named_and_its_loss_is_reported() {
+    let config = DataConfig {
+        can_export: false,
+        ..DataConfig::default()
+    };
+    with_host(config, |host| {
+        put(host, VAULT, 1);
+        assert!(matches!(drain(host)[..], [RebootNote::NotExported(_)]));
+        crash(host);
+        assert!(undrain(host));
+    });
+}
+
+#[test]
+fn interrupted_export_fails() {
+    with_host(DataConfig::default(), |host| {
+        put(host, VAULT, 1);
+        host.host.data.stalled_until_ms = u64::MAX;
+        complete(procedure::export_for_reboot(host)).unwrap_err();
+    });
+}
