@@ -16,6 +16,7 @@ mod config;
 mod deprecated;
 mod failures;
 mod host;
+mod linking;
 mod manifest;
 mod names;
 mod openapi;

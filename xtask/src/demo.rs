@@ -10,7 +10,11 @@ use crate::shell::{Failure, format_command, log, run};
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     // The daemons use these for the data checks.
-    packages::install_missing(&[("ip", "iproute2"), ("nft", "nftables")])?;
+    let tools = [("ip", "iproute2"), ("nft", "nftables")];
+    packages::install_missing(&tools)?;
+    if let Err(missing) = packages::require(&tools) {
+        log(format!("warning: {missing}"));
+    }
     let build_env = setup::build_env()?;
     // Reuse the `dev` build if there is one. Building the tests produces everything needed here.
     let (mut cargo, profile, directory) = if build_env
@@ -33,7 +37,6 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         .arg("--reference-node")
         .arg(build_dir.join("examples").join("reference-node"))
         .args(arguments);
-    log(format_command(&demo));
     // With `exec`, the demo gets the terminal and its signals, and sets the exit status.
     let error = demo.exec();
     Err(Failure(format!(

@@ -20,6 +20,9 @@ pub struct Options {
     /// Scenario d runs scenario a first, because it rolls that update back.
     #[arg(long)]
     pub act: Option<ScenarioName>,
+    /// Print every event, the duration of every step and the result of every check
+    #[arg(long, short)]
+    pub verbose: bool,
     /// Keep the directory with the configuration files, logs and data
     #[arg(long)]
     pub keep: bool,

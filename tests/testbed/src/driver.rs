@@ -15,7 +15,7 @@ use super::error::Error;
 use super::releases::Recipe;
 use super::report;
 use super::timings::Timings;
-use crate::console::print_line;
+use crate::console::{print_detail, print_line, print_summary, set_compact, show_progress};
 use crate::scenario_result::ScenarioResult;
 use crate::scenario_run::{CONNECTIONS, RATE_PER_S};
 use crate::scenarios::FinishedScenario;
@@ -25,6 +25,7 @@ pub async fn run(options: Options) -> Exit {
     if let Some(path) = &options.check {
         return check_trace::run(path);
     }
+    set_compact(!options.verbose);
     let result = tokio::select! {
         result = run_demo(&options) => result,
         name = shutdown_signal() => Err(Error(format!("interrupted by {name}"))),
@@ -32,10 +33,12 @@ pub async fn run(options: Options) -> Exit {
     match result {
         Ok(results) => {
             print_line("");
-            print_line(report::render(&results).trim_end());
+            print_detail(report::render(&results).trim_end());
             if report::all_passed(&results) {
+                print_summary("All checks passed. Add --verbose to see every step and check.");
                 Exit::Reached
             } else {
+                print_summary("Some checks failed: see the lines marked FAIL, or add --verbose.");
                 Exit::Internal
             }
         }
@@ -48,10 +51,14 @@ pub async fn run(options: Options) -> Exit {
 
 async fn run_demo(options: &Options) -> Result<Vec<ScenarioResult>, Error> {
     let tools = tools(options)?;
-    print_line(&tools.timings.to_string());
-    print_line(&format!(
+    print_detail(&tools.timings.to_string());
+    print_detail(&format!(
         "load: {RATE_PER_S} requests/s on {CONNECTIONS} connections through a load balancer that checks /ready and never retries"
     ));
+    print_summary(&format!(
+        "Three nodes, shortened timings, {RATE_PER_S} requests/s through a balancer, no retries."
+    ));
+    show_progress("  forming the cluster");
     let mut cluster = Cluster::form(tools, &Recipe::healthy("1.0.0")).await?;
     let results = run_scenarios(&mut cluster, options).await;
     if results.is_err() || options.keep {

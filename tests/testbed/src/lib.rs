@@ -7,8 +7,8 @@
 //!   every acknowledged write.
 //! - `observer` records database processes and their health, using only `/proc` and the databases'
 //!   own responses.
-//! - `scenarios` defines the demo's updates and `driver` runs them. `rules` checks the results
-//!   and `report` prints them.
+//! - `scenarios` defines the demo's updates and `driver` runs them. `rules` checks the results,
+//!   and `summary` or `report` prints them.
 //! - `trace` stores everything that was observed in a run, and `rules` checks the invariants on it.
 //! - `support`, `stage`, `simulation` and `in_process` are harnesses that the test suites share.
 //!
@@ -99,6 +99,8 @@ pub mod scenarios;
 pub mod secrets;
 #[cfg(feature = "testing")]
 pub mod stage;
+#[cfg(feature = "testing")]
+pub mod summary;
 #[cfg(feature = "testing")]
 pub mod support;
 #[cfg(feature = "testing")]

@@ -17,11 +17,12 @@ use super::load::{self, Load};
 use super::observer::Observer;
 use super::read_back::read_back;
 use super::wait::wait_until;
-use crate::console::EventPrinter;
+use crate::console::{EventPrinter, print_summary, show_progress};
 use crate::load_balancer::LoadBalancer;
 use crate::node_updates::StepFact;
 use crate::observations::{Health, Observations};
 use crate::scenario_result::{Expected, ScenarioResult};
+use crate::summary;
 
 /// The load generator's target rate, in requests per second. A scenario must reach
 /// `RATE_MIN_PER_S`. The target is higher and is spread over many connections, because each
@@ -117,6 +118,8 @@ impl ScenarioRun {
         cluster: &Cluster,
         spec: ScenarioSpec,
     ) -> Result<Self, Error> {
+        print_summary(&format!("\nScenario {}: {}", spec.name, spec.title));
+        show_progress("  starting the clients");
         // Start observing, and wait until every database is healthy and in rotation.
         let clock = cluster.tools.clock;
         let databases = cluster
@@ -184,10 +187,16 @@ impl ScenarioRun {
             .records
             .get(self.journal_start..)
             .unwrap_or_default();
-        Ok(records
+        let facts: Vec<_> = records
             .iter()
             .filter_map(|record| self.journal.step(record))
-            .collect())
+            .collect();
+        show_progress(&summary::progress(
+            &facts,
+            self.load.sent(),
+            self.load.failed(),
+        ));
+        Ok(facts)
     }
 
     /// Follows the plan until it ends, and returns its final status. On a timeout, returns a
@@ -229,9 +238,10 @@ impl ScenarioRun {
         let log = self.load.finish().await;
         self.printer
             .print_now("demo", "load stopped, reading back every write");
+        show_progress("  reading back every write");
         let read_back = read_back(&log.acknowledged, &cluster.databases()).await;
         let final_observations = self.observer.finish().await;
-        Ok(ScenarioResult {
+        let result = ScenarioResult {
             name: format!("scenario {}", self.spec.name),
             title: self.spec.title,
             from_ms: self.printer.from_ms,
@@ -245,7 +255,9 @@ impl ScenarioRun {
             balancer: self.load_balancer.events(),
             observations: final_observations,
             expected,
-        })
+        };
+        print_summary(&summary::render(&result));
+        Ok(result)
     }
 
     /// Returns whether the journal records read so far show that the plan has ended.

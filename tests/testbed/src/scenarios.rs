@@ -14,6 +14,7 @@ use super::error::Error;
 use super::releases::{Recipe, Release};
 use super::timings::Timings;
 use super::wait::wait_for;
+use crate::console::print_summary;
 use crate::node_updates::StepFact;
 use crate::scenario_result;
 use crate::scenario_result::{Expected, ScenarioResult};
@@ -70,7 +71,7 @@ pub async fn fail_on_second_node(cluster: &mut Cluster) -> Result<FinishedScenar
     };
     let (release, url) = cluster.publish(&recipe, &file_name(&recipe)).await?;
     let title = format!(
-        "{} never becomes healthy on {second}, the second node, so all nodes are rolled back",
+        "roll {}, which never becomes healthy on {second}, the second node",
         release.version
     );
     let order = PlanAction::Roll(plan_body(
@@ -109,7 +110,7 @@ pub async fn kill_leader(cluster: &mut Cluster) -> Result<FinishedScenario, Erro
     let recipe = Recipe::healthy("1.3.0");
     let (release, url) = cluster.publish(&recipe, &file_name(&recipe)).await?;
     let title = format!(
-        "roll {} → {} and kill the leader's daemon while a node is down",
+        "roll {} → {} and kill the leader's daemon during a restart",
         before.version, release.version
     );
     let action = PlanAction::Roll(plan_body(cluster, &release, &url, OnNodeFailure::default()));
@@ -118,10 +119,9 @@ pub async fn kill_leader(cluster: &mut Cluster) -> Result<FinishedScenario, Erro
     let plan = run.plan;
     let leader = wait_for_restart(&mut run).await?;
     cluster.host_mut(&leader)?.kill().await?;
-    run.printer.print_now(
-        "demo",
-        &format!("killed the leader's daemon on {leader} with SIGKILL"),
-    );
+    let fault = format!("killed the leader's daemon on {leader} with SIGKILL");
+    run.printer.print_now("demo", &fault);
+    print_summary(&format!("  fault    {fault}"));
     // Keep printing progress while the daemon is down.
     let restart_at = tokio::time::Instant::now() + cluster.tools.timings.daemon_down.as_duration();
     while tokio::time::Instant::now() < restart_at {

@@ -21,7 +21,7 @@ use super::super::support::origin::Origin;
 use super::super::wait::wait_until;
 use super::host::Host;
 use super::{Cluster, Tools, WorkDir};
-use crate::console::print_line;
+use crate::console::print_detail;
 
 /// Generous, because a starting daemon opens RocksDB, generates keys and elects a leader, and
 /// several start at once.
@@ -91,7 +91,7 @@ impl Cluster {
         installed: &Release,
         customize: impl FnMut(&mut Host) -> Result<(), Error>,
     ) -> Result<Self, Error> {
-        print_line(&format!("working directory: {}", work_dir.path.display()));
+        print_detail(&format!("working directory: {}", work_dir.path.display()));
         let mut hosts: Vec<Host> = NAMES
             .iter()
             .map(|name| Host::new(&work_dir.path, name))

@@ -12,6 +12,7 @@ use crate::report::{all_passed, render};
 use crate::scenario_result::{
     Expected, ExpectedDatabase, FailurePolicy, ScenarioResult, UpdateOrder,
 };
+use crate::summary;
 
 /// The digests of the old and the new binary.
 const OLD: &str = "aaaaaaaaaaaaaaaaaaaaaaaa";
@@ -213,6 +214,21 @@ fn correct_scenario_passes_all_checks() {
 }
 
 #[test]
+fn summary_and_progress_describe_nodes_and_clients() {
+    let result = passing_result();
+    assert_eq!(
+        summary::render(&result),
+        "  plan     completed in 13 s: n2 updated, n3 updated, n1 updated
+  nodes    n1 1.1.0, n2 1.1.0, n3 1.1.0; at most 1 down at a time
+  clients  0 of 2201 requests failed, 0 of 1 writes lost"
+    );
+    assert_eq!(
+        summary::progress(&result.facts[..6], 900, 2),
+        "  n2 updated       n3 restarting    900 requests, 2 failed"
+    );
+}
+
+#[test]
 fn each_defect_fails_its_check() {
     // Each case is the name of a check and a defect that must fail it.
     let cases: [(&str, Defect); 15] = [
@@ -284,6 +300,7 @@ fn each_defect_fails_its_check() {
             other_failures.is_empty(),
             "the defect for {check_name} also failed {other_failures:?}"
         );
+        assert!(summary::render(&result).contains(&format!("FAIL     {check_name}:")));
         assert!(render(&[result]).contains(&format!("FAIL  {check_name}")));
     }
 }

@@ -1,0 +1,28 @@
+//! Runs the demo binary.
+
+use std::process::Command;
+
+use aegis_updates_testbed::stage::updater;
+use aegis_updates_testbed::support::release::reference_node;
+
+#[test]
+fn demo_prints_a_few_lines_per_scenario() {
+    let output = Command::new(env!("CARGO_BIN_EXE_aegis-updates-demo"))
+        .args(["--act", "a", "--updater"])
+        .arg(updater())
+        .arg("--reference-node")
+        .arg(reference_node())
+        .output()
+        .unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(text.contains("n1 1.1.0, n2 1.1.0, n3 1.1.0;"), "{text}");
+    // A busy machine can fail the check of the request rate.
+    assert_eq!(output.status.success(), !text.contains("FAIL"), "{text}");
+    let lines: Vec<_> = text.lines().filter(|line| !line.contains("FAIL")).collect();
+    assert!(lines.len() <= 8, "{text}");
+    assert!(
+        lines.iter().all(|line| line.chars().count() <= 80),
+        "{text}"
+    );
+    assert!(!text.contains('\x1b'), "a pipe must get no progress line");
+}
