@@ -241,18 +241,24 @@ pub enum Verb {
     Config(ConfigVerb),
     /// Detect the database on this host and write a configuration for it
     ///
-    /// The database is not touched. The node stays observe-only until `node arm`. If the database is
-    /// already adopted, this only offers to add a missing login.
+    /// The database is not restarted. Without --set-up, the node stays observe-only until `node arm`,
+    /// and a repeated run only offers to add a missing login.
     Adopt {
         /// Configuration file to write
         #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]
         config: PathBuf,
-        /// Port of the database. Required if several run on this host
+        /// Port of the database to adopt [default: all on this host]
         #[arg(long)]
         port: Option<u16>,
-        /// Node name [default: the database's --node-id, or the host name]
+        /// Node name [default: the database's --node-id or --node-name, or the host name]
         #[arg(long)]
         name: Option<String>,
+        /// Also start the daemons, and form and arm a cluster of this host's nodes
+        ///
+        /// Shows the steps and asks once. The cluster accepts only uploaded releases. Nodes that share
+        /// a binary each move to their own copy in their first roll. Safe to repeat.
+        #[arg(long, conflicts_with_all = ["config", "port", "name"])]
+        set_up: bool,
     },
     /// Check this host for problems and suggest fixes
     Doctor {

@@ -153,7 +153,8 @@ impl Failure {
     }
 
     /// Prints the error, includes it in the command's JSON or YAML output, and returns its exit code.
-    pub(crate) fn report(&self) -> Exit {
+    #[doc(hidden)]
+    pub fn report(&self) -> Exit {
         let text = term::sanitize(&self.to_string());
         let (message, remedy) = text.split_once("\n  help: ").unwrap_or((&text, ""));
         let message = message.strip_prefix("error: ").unwrap_or(message);

@@ -24,6 +24,8 @@ const ATTEMPTS: usize = 3;
 pub enum Mode {
     /// Ask the operator.
     Interactive,
+    /// Ask the operator only if the login in the database's environment does not work.
+    Confirmed,
     /// Configure a login that needs no input, but never replace an existing credentials file.
     Automatic,
     /// Only warn, so that a script's repeated `adopt` changes nothing.
@@ -31,6 +33,14 @@ pub enum Mode {
 }
 
 impl Mode {
+    /// Selects the mode for an operator who has already agreed to save a login.
+    pub fn after_confirmation(globals: &Globals) -> Self {
+        match Self::select(globals, true) {
+            Self::Interactive => Self::Confirmed,
+            other => other,
+        }
+    }
+
     /// `is_new` is whether this run of `adopt` wrote the configuration.
     pub fn select(globals: &Globals, is_new: bool) -> Self {
         let has_terminal = io::stdin().is_terminal() && io::stderr().is_terminal();
@@ -91,7 +101,7 @@ impl Setup<'_> {
             (_, Some(stored)) => Some(stored),
             (Mode::Automatic, None) if self.file.exists() => None,
             (Mode::Automatic, None) => self.environment_login().await?,
-            (Mode::Interactive, None) => self.ask().await?,
+            (Mode::Interactive | Mode::Confirmed, None) => self.ask().await?,
         };
         let Some(login) = login else {
             note!(
@@ -169,6 +179,9 @@ impl Setup<'_> {
             self.config.database.address
         );
         if let Some(login) = self.environment_login().await? {
+            if self.mode == Mode::Confirmed {
+                return Ok(Some(login));
+            }
             let reply = prompt(&format!("Save it in {}? [Y/n] ", self.file.display()));
             if reply.is_some_and(|reply| matches!(reply.trim(), "" | "y" | "Y" | "yes")) {
                 return Ok(Some(login));

@@ -10,8 +10,10 @@
 
 mod bootstrap;
 mod compat;
+mod doctor;
 mod host_setup;
 mod login;
+mod set_up;
 
 use std::fmt::Display;
 use std::io::IsTerminal;
@@ -38,7 +40,7 @@ pub use bootstrap::join;
 pub use compat::{init, run_database};
 use tracing_subscriber::EnvFilter;
 
-use self::host_setup::{adopt, doctor, start_command};
+use self::host_setup::{adopt, start_command};
 
 /// Runs the parsed command line and returns its exit status.
 pub async fn run(cli: Cli) -> Exit {
@@ -63,10 +65,26 @@ pub async fn run(cli: Cli) -> Exit {
             Ok(()) => Exit::Reached,
             Err(message) => fail(Exit::Internal, message),
         },
-        Verb::Adopt { config, port, name } => {
-            adopt(&AdoptOptions { port, name, config }, &globals).await
+        Verb::Adopt {
+            config,
+            port,
+            name,
+            set_up,
+        } => {
+            let options = AdoptOptions {
+                port,
+                name,
+                config,
+                set_up,
+            };
+            if set_up {
+                let result = set_up::run(&options, &globals).await;
+                result.err().unwrap_or(Exit::Reached)
+            } else {
+                adopt(&options, &globals).await
+            }
         }
-        Verb::Doctor { config } => doctor(&config, globals.output).await,
+        Verb::Doctor { config } => doctor::doctor(&config, globals.output).await,
         Verb::Cluster(ClusterVerbs::Cluster(ClusterVerb::Init {
             config,
             ca_certificate,
@@ -333,7 +351,8 @@ fn exit_for_error(error: &Error) -> Exit {
 
 /// Loads the configuration without validating it. Prints the error if that fails.
 fn read(path: &Path) -> Result<Config, ()> {
-    load(path, std::env::vars()).map_err(term::error)
+    load(path, std::env::vars())
+        .map_err(|error| term::error(format!("{error}{}", cli::suggest_configs(path))))
 }
 
 fn read_valid_config(path: &Path) -> Option<Config> {
@@ -390,4 +409,8 @@ fn init_logging(config: &Config) -> Result<(), String> {
 fn fail(exit: Exit, message: impl Display) -> Exit {
     term::error(message);
     exit
+}
+
+fn fail_storage(error: aegis_updates_host::storage::files::Error) -> Exit {
+    fail(Exit::Storage, format!("{error}: {}", error.source))
 }

@@ -1,122 +1,183 @@
-//! Tests the deployment that Aegis documents: three nodes on one host, from one binary, without
-//! `--node-id`, and the first without `--data-dir`. It goes from `adopt` to a finished roll by running the printed commands.
+//! Tests the way from the deployment that Aegis ships to a finished roll, with `adopt --set-up` and
+//! with the manual steps that `adopt` prints.
+
+pub mod layout;
 
 use std::process::Stdio;
 
-use tokio::process::Command;
-use tokio::task::block_in_place;
+use tokio::process::{Child, Command};
 
-use super::traffic::{Client, STORED_MODELS, Traffic};
-use super::{NEW, OLD, assert_nothing_missing, prebuilt_server, seed};
+use self::layout::{Layout, Manager, clients};
+use super::traffic::{Client, Model, STORED_MODELS, Traffic};
+use super::{NEW, OLD, SEEDED_MODELS, assert_nothing_missing, prebuilt_server, seed};
 use crate::host_setups::host::Host;
+use crate::rounds::data::releases::with_hook;
 
-const PORTS: [u16; 3] = [7001, 9090, 9091];
+const FAST: &str = "--soak 1s --drain-grace 0s --ready-settle 0s";
 
-/// Starts the three nodes under systemd, as its own unit files do. `arguments PORT` prints a node's
-/// arguments.
-const SYSTEMD: &str = r#"
-for port in 7001 9090 9091; do
-    unit aegis-$port User=aegis Restart=always RestartSec=5 "ExecStart=/opt/aegis/aegis-server $(arguments $port)"
-done
-follow_advice() { sed -n '/^# The database/,$p' refusal > steps; . ./steps; }
-add_data_dir() {
-    sed -i 's|--port 7001|& --data-dir /var/lib/aegis/7001|' /etc/systemd/system/aegis-7001.service.d/*
-    systemctl daemon-reload; systemctl restart aegis-7001
+fn assert_starts(layout: &Layout, count: usize) {
+    let counts = layout
+        .run("for name in ${NAMES[@]}; do grep -c 'Starting Aegis Server' /opt/$name/log; done");
+    assert_eq!(counts, format!("{count}\n").repeat(3));
 }
-"#;
-/// The same under PM2. Its advice includes an edit of the ecosystem file, which `ecosystem` makes.
-const PM2: &str = r#"
-ecosystem() {
-    for port in 7001 9090 9091; do
-        printf '{"name":"aegis-%s","script":"%s","args":"%s","interpreter":"none","restart_delay":2000,"max_restarts":10%s}\n' \
-            $port "$(printf $1 $port)" "$(arguments $port)" "$2"
-    done | paste -sd, | sed 's/.*/{"apps":[&]}/' > $AEGIS_HOME/ecosystem.json
-}
-ecosystem /opt/aegis/aegis-server%.0s ''; as_aegis 'pm2 start ecosystem.json' > /dev/null
-follow_advice() {
-    ecosystem /opt/aegis/node-%s/aegis-server ',"kill_timeout":300000'
-    eval "$(grep ^install refusal)"
-    as_aegis "$(grep ^pm2 refusal | sed s/ECOSYSTEM_FILE/ecosystem.json/)" > /dev/null
-}
-add_data_dir() {
-    ecosystem /opt/aegis/node-%s/aegis-server ',"kill_timeout":300000'
-    as_aegis 'pm2 delete aegis-7001 && pm2 start ecosystem.json --only aegis-7001' > /dev/null
-}
-"#;
 
-async fn adopt_and_roll(start_nodes: &str) {
-    let (old, new) = (prebuilt_server(OLD), prebuilt_server(NEW));
-    let host = Host::boot();
-    let run = |script: &str| block_in_place(|| host.run(script));
-    host.install_pm2();
-    host.copy(&old.path, "/opt/aegis/aegis-server");
-    host.copy(&new.path, &format!("/releases/{NEW}"));
-    run(&format!(
-        r#"arguments() {{
-            peers=$(printf '10.91.0.1:%s\n' 7001 9090 9091 | grep -v $1 | paste -sd,)
-            echo --host 10.91.0.1 --port $1 --peers $peers $([ $1 = $in_memory ] || echo --data-dir /var/lib/aegis/$1)
-        }}
-        in_memory=7001
-        all_serve() {{ for port in 7001 9090 9091; do within 30 curl -fs 10.91.0.1:$port/health; done; }}
-        {start_nodes}
-        all_serve
-        if aegis-updates adopt 2> refusal; then exit 1; fi
-        cat refusal; follow_advice; all_serve
-        aegis-updates adopt 2>&1 | tee adopted
-        # The clock check of `doctor` fails on a test host, which has no time server.
-        sed -n '/^aegis-updates doctor/,$p' adopted | sed '/doctor/s/$/ | grep -v ^ok/' > steps; . ./steps
-        within 20 aegis-updates node arm db1-7001 db1-9090 db1-9091
-        within 30 status_has ^OK
-        export AEGIS_UPDATES_CONTROL_SOCKET=/run/aegis-updates-db1-7001/control.sock
-        curl -fs 10.91.0.1:7001/api/v1/kv/keys -H content-type:application/json -d '{{"key":"a","value":1}}'
-        if aegis-updates --yes roll {NEW} --file /releases/{NEW} > refusal 2>&1; then exit 1; fi
-        cat refusal; grep -q -e --data-dir refusal
-        in_memory=none; add_data_dir; all_serve; sleep 5; within 30 status_has ^OK"#
-    ));
+/// Installs a release that passes its rehearsal, which has no network interface, and then crashes.
+fn install_crashing_release(layout: &Layout) {
+    let binary = std::fs::read(prebuilt_server(NEW).path).unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, with_hook(&binary, "! grep -q eth0 /proc/net/dev")).unwrap();
+    layout.host.copy(file.path(), "/releases/crashes");
+}
 
-    // Put the shipped HAProxy configuration in front. Each daemon has its own agent-check port.
-    let shipped = include_str!("../../../deploy/haproxy/haproxy.cfg");
-    let mut config = shipped.replace(":8080", "10.91.0.254:8080");
-    for (index, port) in PORTS.iter().enumerate() {
-        let server = format!("10.91.0.1:{port} agent-port {}", 7463 + 10 * index);
+/// Starts HAProxy with the shipped configuration. Each daemon has its own agent-check port.
+fn start_balancer(config_file: &std::path::Path) -> (Child, Client) {
+    let address = "10.91.0.254:8080".to_owned();
+    let mut config = include_str!("../../../deploy/haproxy/haproxy.cfg")
+        .replace(":8080", &address)
+        // The test's one client must reach every node.
+        .replace("balance source", "balance roundrobin");
+    for (index, node) in clients().iter().enumerate() {
+        let server = format!("{} agent-port {}", node.address, 7463 + 10 * index);
         config = config.replace(&format!("192.0.2.{}:9090", index + 1), &server);
     }
-    let config_file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&config_file, config).unwrap();
+    std::fs::write(config_file, config).unwrap();
     let mut haproxy = Command::new("haproxy");
-    haproxy.args(["-db", "-f"]).arg(config_file.path());
-    let _haproxy = haproxy
-        .stderr(Stdio::null())
-        .kill_on_drop(true)
-        .spawn()
-        .unwrap();
+    haproxy.args(["-db", "-f"]).arg(config_file);
+    let haproxy = haproxy.stderr(Stdio::null()).kill_on_drop(true).spawn();
+    (
+        haproxy.unwrap(),
+        Client {
+            address,
+            token: None,
+            sessions: None,
+        },
+    )
+}
 
-    let client = |address: String| Client {
-        address,
-        token: None,
-        sessions: None,
-    };
-    let nodes = PORTS.map(|port| client(format!("10.91.0.1:{port}")));
-    let mut written = seed(&nodes, &STORED_MODELS).await;
-    let traffic = Traffic::start(client("10.91.0.254:8080".to_owned()), &STORED_MODELS, 1000);
-    run(&format!(
-        "export AEGIS_UPDATES_CONTROL_SOCKET=/run/aegis-updates-db1-7001/control.sock
-        aegis-updates --yes roll {NEW} --file /releases/{NEW} --soak 2s --drain-grace 3s --ready-settle 3s
-        if aegis-updates --yes roll 1.6.6 --file /releases/1.6.6; then exit 1; fi
+async fn set_up_and_roll(manager: Manager) {
+    let layout = Layout::boot(manager, None);
+    let nodes = clients();
+    let config_file = tempfile::NamedTempFile::new().unwrap();
+    let (_haproxy, balancer) = start_balancer(config_file.path());
+    let mut written = seed(&nodes, &SEEDED_MODELS).await;
+    for id in 0..10 {
+        nodes[0].write(Model::Sql, id).await.unwrap();
+        written.entry(Model::Sql).or_default().insert(id);
+    }
+    let list_files = "find /opt/Aegis-DB -printf '%p %i %m %C@\\n'";
+    let files = layout.run(list_files);
+
+    let screen = layout.run("in_terminal 'aegis-updates adopt --set-up' 1");
+    assert_eq!(screen.matches("[y/N]").count(), 1);
+    let change = r#"script: "/opt/aegis-updates/axonml/aegis-server""#;
+    assert_eq!(screen.contains(change), manager == Manager::Pm2);
+    assert_starts(&layout, 1);
+
+    let traffic = Traffic::start(balancer, &STORED_MODELS, 1000);
+    layout.run(&format!(
+        "in_terminal 'aegis-updates roll {NEW} --file /releases/{NEW} --soak 2s' 2
         status_has '^OK 3 nodes on {NEW}'"
     ));
     traffic.finish(&mut written).await;
-    assert_nothing_missing(&nodes, &written, "after a good and a bad release").await;
+    assert_starts(&layout, 2);
+    assert_nothing_missing(&nodes, &written, "after the roll").await;
+    layout.run(
+        r#"for port in $PORTS; do
+            process=/proc/$(pid_of $port) name=${NAMES[$port]}
+            [ $(readlink $process/exe) = /opt/aegis-updates/${name,,}/aegis-server ]
+            [ $(readlink $process/cwd):$(stat -c %U $process) = /opt/$name:aegis ]
+            grep -qzx RUST_LOG=info $process/environ
+        done
+        aegis-updates adopt --set-up --yes 2>&1 | grep 'no change'"#,
+    );
+
+    layout.run(&format!("aegis-updates rollback --yes; all_serve {OLD}"));
+    assert_nothing_missing(&nodes, &written, "after the rollback").await;
+
+    install_crashing_release(&layout);
+    layout.run(&format!(
+        "exits_with 11 aegis-updates roll {NEW} --file /releases/crashes --yes {FAST}; all_serve {OLD}"
+    ));
+    assert_nothing_missing(&nodes, &written, "after a crashing release").await;
+    assert_eq!(layout.run(list_files), files);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the package and root: cargo xtask lab setups"]
 async fn host_setups_three_nodes_under_systemd() {
-    adopt_and_roll(SYSTEMD).await;
+    set_up_and_roll(Manager::Systemd).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the package and root: cargo xtask lab setups"]
 async fn host_setups_three_nodes_under_pm2() {
-    adopt_and_roll(PM2).await;
+    set_up_and_roll(Manager::Pm2).await;
+}
+
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
+fn host_setups_interrupted_set_up_with_a_node_in_memory() {
+    let layout = Layout::boot(Manager::Systemd, Some(9090));
+    layout.run(
+        r#"exits_with 3 aegis-updates adopt --set-up < /dev/null
+        [ ! -e /etc/aegis-updates/axonml.toml -a ! -e /opt/aegis-updates ]
+        unit occupant 'ExecStart=/usr/bin/socat TCP-LISTEN:7470 /dev/null'
+        exits_with 78 aegis-updates adopt --set-up --yes
+        systemctl stop occupant
+        for file in /etc/aegis-updates/{admin.token,dashboard.join-token} /var/lib/aegis-updates-nexusscribe/member.json; do
+            aegis-updates adopt --set-up --yes > /dev/null 2>&1 &
+            until [ -e $file ]; do kill -0 $!; sleep 0.01; done
+            kill -KILL $!; exits_with 137 wait $!
+        done
+        aegis-updates adopt --set-up --yes 2> screen || { cat screen; false; }
+        cat screen; status_has '^OK 3 nodes'
+        aegis-updates cluster show -o json | jq -e '.settings.url_allow == ["upload://"]'
+        aegis-updates adopt --port 9090 2>&1 | grep 'no change'"#,
+    );
+    assert_starts(&layout, 1);
+    layout.run(&format!(
+        r#"curl -fs localhost:9090/api/v1/kv/keys --json '{{"key":"a","value":1}}'
+        if aegis-updates roll {NEW} --file /releases/{NEW} --yes > refusal 2>&1; then exit 1; fi
+        cat refusal; grep -q -e --data-dir refusal; grep -q -e --nodes refusal
+        $(tail -n 1 screen | sed 's/VERSION/{NEW}/; s|FILE|/releases/{NEW}|') --yes {FAST}
+        serves {NEW} 7001; serves {NEW} 9091; curl -fs localhost:9090/api/v1/kv/keys/a
+        aegis-updates status; aegis-updates adopt 2>&1 | grep 'no change'"#
+    ));
+}
+
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
+fn host_setups_single_node_with_a_login() {
+    let host = Host::boot();
+    host.copy(&prebuilt_server(OLD).path, "/opt/aegis/aegis-server");
+    host.copy(&prebuilt_server(NEW).path, &format!("/releases/{NEW}"));
+    Layout { host }.run(&format!(
+        r#"unit aegis User=aegis Restart=always "ExecStart=/opt/aegis/aegis-server $ARGS" \
+            'Environment=AEGIS_ADMIN_USERNAME=admin AEGIS_ADMIN_PASSWORD=Correct-Horse-42'
+        within 60 serves {OLD}
+        in_terminal 'aegis-updates adopt --set-up' 1 | tee screen
+        grep -qx admin /etc/aegis-updates/database.credentials
+        $(tail -n 1 screen | sed 's/VERSION/{NEW}/; s|FILE|/releases/{NEW}|') --yes {FAST}
+        serves {NEW}"#
+    ));
+}
+
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
+fn host_setups_manual_steps_work_when_pasted() {
+    for manager in [Manager::Systemd, Manager::Pm2] {
+        Layout::boot(manager, None).run(&format!(
+            r#"exits_with 3 in_terminal 'aegis-updates adopt' 0 > screen
+            cat screen; grep -q 'adopt --set-up' screen; grep -q secrets screen
+            file=/opt/Aegis-DB/ecosystem.config.js
+            [ ! -e $file ] || sed -Ei 's|aegis-server(.*--port ([0-9]+))|node-\2/aegis-server\1|' $file
+            sed -n "s|ECOSYSTEM_FILE|$file|; /^# The database/,\$p" screen > steps
+            . ./steps > /dev/null; all_serve {OLD}
+            in_terminal 'aegis-updates adopt' 0 | tee screen
+            # The clock check of `doctor` fails on a test host, which has no time server.
+            sed -n '/^ *aegis-updates doctor/,$p' screen | sed '/doctor/s/$/ | grep -v ^ok/' > steps; . ./steps
+            within 20 aegis-updates node arm axonml dashboard nexusscribe
+            within 30 status_has '^OK 3 nodes'"#
+        ));
+    }
 }

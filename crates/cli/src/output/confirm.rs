@@ -11,7 +11,12 @@ use crate::exit::Failure;
 
 /// Asks a yes/no question. Returns an error unless the user answers yes.
 pub(crate) fn yes_no(session: &Session, question: &str) -> Result<(), Failure> {
-    if session.globals.yes {
+    ask(session.globals.yes, question)
+}
+
+/// Like `yes_no`, for a command that has no session. `skip_prompt` is the value of `--yes`.
+pub fn ask(skip_prompt: bool, question: &str) -> Result<(), Failure> {
+    if skip_prompt {
         return Ok(());
     }
     match prompt(&format!("{question} [y/N] "))?.as_str() {

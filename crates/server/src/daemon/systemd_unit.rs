@@ -75,7 +75,12 @@ impl DaemonUnit {
         systemctl(&["is-active", &self.name()]).is_some()
     }
 
-    pub(crate) fn is_enabled(&self) -> bool {
+    /// Returns whether the daemon has started.
+    pub fn enable_and_start(&self) -> bool {
+        systemctl(&["enable", "--now", &self.name()]).is_some()
+    }
+
+    pub fn is_enabled(&self) -> bool {
         systemctl(&["is-enabled", &self.name()]).is_some()
     }
 

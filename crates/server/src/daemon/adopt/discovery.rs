@@ -169,6 +169,11 @@ impl RunningDatabase {
         Ok(response)
     }
 
+    /// Returns whether `path` leads to the file that the database is executing.
+    pub(crate) fn runs(&self, path: &Path) -> bool {
+        path == self.binary || path.canonicalize().is_ok_and(|path| path == self.binary)
+    }
+
     pub fn data_dir(&self) -> Option<PathBuf> {
         let directory = argument(&self.launch.arguments, &["--data-dir", "-d"])?;
         Some(self.launch.working_dir.join(directory))

@@ -2,11 +2,13 @@
 //! configuration for each.
 //!
 //! It does not start or stop anything. `discovery` inspects the processes, `profile` recognizes
-//! etcd and Valkey, `shared_binary` rejects nodes that run the same file, and `credentials`
-//! stores the database login.
+//! etcd and Valkey, `naming` names the nodes, `shared_binary` handles nodes that run the same file,
+//! and `credentials` stores the database login.
 
 pub mod credentials;
 mod discovery;
+mod naming;
+mod node;
 mod profile;
 mod shared_binary;
 
@@ -24,9 +26,10 @@ use aegis_updates_host::storage::files::io_context;
 use toml::{Table, Value};
 
 use self::discovery::{RunningDatabase, VersionLink, find_databases};
+pub use self::node::DetectedNode;
 use super::systemd_unit::instance_name;
 use crate::config::database::argument;
-use crate::config::{Config, DEFAULT_PATH, load};
+use crate::config::{Config, load};
 
 /// The default port of each listener.
 const LISTENERS: [(&str, u16); 4] = [
@@ -43,14 +46,19 @@ pub struct AdoptOptions {
     pub port: Option<u16>,
     pub name: Option<String>,
     pub config: PathBuf,
+    /// Whether the caller goes on to form a cluster, which allows a shared binary.
+    pub set_up: bool,
 }
 
 /// The generated configuration, before it is written.
 pub struct GeneratedConfig {
     /// The file to write it to.
     pub path: PathBuf,
-    /// The daemon's control socket, if it is not the default.
-    pub control_socket: Option<String>,
+    /// Whether that file exists and describes the same database. It may have been edited.
+    pub is_adopted: bool,
+    pub node: DetectedNode,
+    /// How an update treats the link through which the database was started. Part of `summary`.
+    pub install_note: Option<String>,
     /// A description of what was detected, as lines to show the user.
     pub summary: Vec<String>,
     pub config: String,
@@ -60,61 +68,48 @@ pub struct GeneratedConfig {
     pub environment_login: Option<Credentials>,
 }
 
-impl GeneratedConfig {
-    /// Returns whether the file exists and describes the same database. Its other settings may
-    /// have been edited.
-    pub fn is_adopted(&self, options: &AdoptOptions) -> bool {
-        let (Ok(existing), Ok(generated)) = (
-            load::load(&self.path, []),
-            load::parse(&self.config, "adopt", []),
-        ) else {
-            return false;
-        };
-        let identify = |config: &Config| {
-            let port = super::host::port(config);
-            (
-                port,
-                config.database.install().program().canonicalize().ok(),
-            )
-        };
-        identify(&existing) == identify(&generated)
-            && (options.name.is_none() || existing.node.name == generated.node.name)
-    }
-}
-
 /// Detects the databases and generates their configurations. Blocking.
 pub fn adopt(options: &AdoptOptions) -> Result<Vec<GeneratedConfig>, String> {
     let databases = find_databases(options.port)?;
     databases.iter().try_for_each(check_supported)?;
-    databases.iter().try_for_each(shared_binary::check)?;
-    let host = host_name().unwrap_or_else(|| "node-1".to_owned());
-    let node_id = |database: &RunningDatabase| argument(&database.launch.arguments, &["--node-id"]);
-    if let [database] = &databases[..] {
-        let name = options
-            .name
-            .clone()
-            .or_else(|| node_id(database))
-            .unwrap_or(host);
-        return Ok(vec![generate(
-            database,
-            node_name(&name),
-            options.config.clone(),
-        )?]);
+    if options.set_up {
+        databases.iter().try_for_each(node::check_single_host)?;
     }
-    if options.name.is_some() || options.config != Path::new(DEFAULT_PATH) {
-        let ports: Vec<u16> = databases.iter().map(|database| database.port).collect();
-        return Err(format!(
-            "found databases on ports {ports:?}; select one with --port, or omit --name and --config to adopt all"
-        ));
-    }
-    // Each node gets its own file, which an instance of the template unit runs.
-    let configs = databases.iter().map(|database| {
-        let name =
-            node_name(&node_id(database).unwrap_or_else(|| format!("{host}-{}", database.port)));
-        let path = options.config.with_file_name(format!("{name}.toml"));
-        generate(database, name, path)
+    let names = naming::assign(&databases, options)?;
+    let configs = databases.iter().zip(names).map(|(database, (name, path))| {
+        let existing = load::load(&path, []).ok().filter(|config| {
+            describes(config, database)
+                && (options.name.is_none() || config.node.name.as_str() == name)
+        });
+        let moves_to = match existing.as_ref().map(|config| &config.database) {
+            Some(existing) if existing.shared_path.is_some() => {
+                Some(existing.install_path.clone()).filter(|path| !database.runs(path))
+            }
+            _ => shared_binary::own_path(database, &name, options.set_up, existing.is_some())?,
+        };
+        let detected = DetectedNode {
+            name,
+            pid: database.pid,
+            port: database.port,
+            binary: database.binary.clone(),
+            manager: database.manager.clone(),
+            data_dir: database.data_dir(),
+            is_single_host: node::check_single_host(database).is_ok(),
+            moves_to,
+        };
+        generate(database, detected, path, existing.is_some())
     });
     configs.collect()
+}
+
+/// Returns whether the configuration has the database's port and binary.
+fn describes(config: &Config, database: &RunningDatabase) -> bool {
+    let mut paths = config
+        .database
+        .shared_path
+        .iter()
+        .chain([&config.database.install_path]);
+    super::host::port(config) == Some(database.port) && paths.any(|path| database.runs(path))
 }
 
 /// Fails unless a working configuration can be generated for the database.
@@ -153,11 +148,12 @@ fn unsupported_mode(pid: u32) -> Option<&'static str> {
     })
 }
 
-/// Generates the configuration of the node `name`, to be written to `path`.
+/// Generates the configuration of a node, to be written to `path`.
 fn generate(
     database: &RunningDatabase,
-    name: String,
+    detected: DetectedNode,
     path: PathBuf,
+    is_adopted: bool,
 ) -> Result<GeneratedConfig, String> {
     let mut summary = database.describe();
     let node_id = argument(&database.launch.arguments, &["--node-id"]);
@@ -170,23 +166,21 @@ fn generate(
     let url = |host: &str| format!("{scheme}://{host}:{}", database.port);
 
     let mut node = Table::new();
-    set_string(&mut node, "name", name.clone());
+    set_string(&mut node, "name", &detected.name);
     // The node joins as observe-only, so updates cannot act on it until an operator runs `node
     // arm`.
     node.insert("joins_watched".to_owned(), Value::Boolean(true));
     let (mut listen, mut database_table) = (Table::new(), Table::new());
     // One of several daemons on this host needs its own directories and ports.
     let instance = instance_name(&path);
-    let control_socket = instance
-        .as_ref()
-        .map(|instance| format!("/run/aegis-updates-{instance}/control.sock"));
     let port_offset = instance.as_ref().map_or(0, |_| port_offset(database));
-    if let Some((instance, socket)) = instance.as_ref().zip(control_socket.as_ref()) {
+    if let Some(instance) = &instance {
         set_string(
             &mut node,
             "data_dir",
             format!("/var/lib/aegis-updates-{instance}"),
         );
+        let socket = format!("/run/aegis-updates-{instance}/control.sock");
         set_string(&mut node, "control_socket", socket);
         set_string(
             &mut database_table,
@@ -225,13 +219,15 @@ fn generate(
             );
         }
     }
-    if let Some(node_id) = node_id.filter(|id| *id != name) {
+    if let Some(node_id) = node_id.filter(|id| *id != detected.name) {
         set_string(&mut database_table, "node_id", node_id);
     }
     if let Some(certificate) = tls_certificate {
         set_string(&mut database_table, "ca_file", certificate.display());
     }
-    summary.extend(configure_install(&mut database_table, database));
+    let install_note =
+        configure_install(&mut database_table, database, detected.moves_to.as_deref());
+    summary.extend(install_note.clone());
     let data_dir = database.data_dir();
     if let Some(profile) = &database.profile {
         summary.extend(profile.notes.iter().copied().map(str::to_owned));
@@ -246,7 +242,7 @@ fn generate(
             set_string(&mut database_table, "user", user);
         }
     } else if data_dir.is_none() {
-        summary.push("warning: it has no --data-dir, so any restart loses all its data. A roll is refused until you add one.".to_owned());
+        summary.push("warning: it has no --data-dir, so any restart loses all its data. A roll that would lose any needs `--accept-loss`.".to_owned());
     }
     // With the built-in supervisor, the data directory is already in the configured arguments.
     let has_external_manager = matches!(
@@ -270,7 +266,9 @@ fn generate(
     }
     Ok(GeneratedConfig {
         path,
-        control_socket,
+        is_adopted,
+        node: detected,
+        install_note,
         summary,
         config: toml::to_string(&document).map_err(|error| error.to_string())?,
         environment,
@@ -287,7 +285,21 @@ fn port_offset(database: &RunningDatabase) -> u16 {
 }
 
 /// Sets the path that an update replaces. Returns a note for the user if a link is involved.
-fn configure_install(database_table: &mut Table, database: &RunningDatabase) -> Option<String> {
+fn configure_install(
+    database_table: &mut Table,
+    database: &RunningDatabase,
+    moves_to: Option<&Path>,
+) -> Option<String> {
+    if let Some(own_copy) = moves_to {
+        set_string(database_table, "install_path", own_copy.display());
+        set_string(database_table, "shared_path", database.binary.display());
+        set_string(
+            database_table,
+            "working_dir",
+            database.launch.working_dir.display(),
+        );
+        return None;
+    }
     let Some(VersionLink { link, program }) = database.version_link() else {
         set_string(database_table, "install_path", database.binary.display());
         return None;
@@ -404,26 +416,6 @@ fn set_string(table: &mut Table, key: &str, value: impl std::fmt::Display) {
     table.insert(key.to_owned(), Value::String(value.to_string()));
 }
 
-fn host_name() -> Option<String> {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
-    Some(name.trim().split('.').next()?.to_owned())
-}
-
-/// Converts `text` to a valid node name: at most 63 lowercase letters, digits and hyphens.
-fn node_name(text: &str) -> String {
-    let text = text.to_ascii_lowercase();
-    let sanitized = text.chars().map(|char| match char {
-        'a'..='z' | '0'..='9' => char,
-        _ => '-',
-    });
-    sanitized
-        .collect::<String>()
-        .trim_matches('-')
-        .chars()
-        .take(63)
-        .collect()
-}
-
 fn user_name(user: u32) -> Option<String> {
     let output = std::process::Command::new("id")
         .args(["-nu", "--", &user.to_string()])
@@ -469,6 +461,5 @@ mod tests {
         assert_eq!(port("-v --port=2").as_deref(), Some("2"));
         assert_eq!(port("-p 3").as_deref(), Some("3"));
         assert_eq!(port("--ports 3"), None);
-        assert_eq!(node_name("DB_1.Example"), "db-1-example");
     }
 }

@@ -1,34 +1,72 @@
-//! Explains how to give each database node on a host its own binary.
+//! Chooses a separate binary for each database node on a host, or explains how to create one.
 //!
 //! An update replaces one node's binary at a time. If several nodes ran the same file, the others
 //! would switch to an untested release at their next crash, and a rollback of one would undo all.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use aegis_updates_host::process::detect::DetectedManager;
-use aegis_updates_host::process::proc;
 use aegis_updates_host::process::systemd::{drop_in_command, shell_quote};
+use aegis_updates_host::process::{pm2_shell_command, proc, relocation};
 use aegis_updates_host::storage::files;
 
 use super::discovery::RunningDatabase;
+use super::{naming, node};
 
-/// Fails, with instructions, if another database runs the same file as `database`. Blocking.
-pub fn check(database: &RunningDatabase) -> Result<(), String> {
+/// Holds a directory for each node. The shared binary's own directory is unsuitable, because it is
+/// often Cargo's `target`, which `cargo clean` deletes.
+const COPIES: &str = "/opt/aegis-updates";
+
+/// Returns the path for the node's own copy of a shared binary, or `None` if its binary is not
+/// shared. Fails with instructions unless `--set-up` is given and can move the node. Blocking.
+pub fn own_path(
+    database: &RunningDatabase,
+    name: &str,
+    set_up: bool,
+    is_adopted: bool,
+) -> Result<Option<PathBuf>, String> {
     let others = proc::others_running_same_binary(database.pid).into_iter();
     let others: Vec<_> = others
         .filter_map(|pid| RunningDatabase::read(pid, None))
         .collect();
-    if others.is_empty() {
-        return Ok(());
+    // A node that is stopped, or has moved, can still be started from the shared path.
+    let was_shared = naming::installed_configs()
+        .into_iter()
+        .filter_map(|(_, config)| config.database.shared_path)
+        .any(|path| database.runs(&path));
+    if others.is_empty() && !was_shared {
+        return Ok(None);
     }
     let mut nodes: Vec<&RunningDatabase> = others.iter().chain([database]).collect();
     nodes.sort_by_key(|node| node.port);
+    let is_eligible = !is_adopted && nodes.iter().all(|it| node::check_single_host(it).is_ok());
+    let check_movable = || {
+        nodes
+            .iter()
+            .try_for_each(|node| relocation::check_movable(node.pid))
+    };
+    let advice = match is_eligible.then(check_movable) {
+        Some(Ok(())) if set_up => {
+            let file_name = database.binary.file_name().unwrap_or_default();
+            return Ok(Some(Path::new(COPIES).join(name).join(file_name)));
+        }
+        Some(Ok(())) => "Run `aegis-updates adopt --set-up`. It restarts nothing, and each node moves to its own \
+                         copy during its first roll, which protects its data.\n\n".to_owned(),
+        Some(Err(why)) => format!("`--set-up` cannot separate them: {why}.\n\n"),
+        None => String::new(),
+    };
+    let warning = match database.profile {
+        Some(_) => "",
+        None => {
+            "\nwarning: these restarts are not protected. Up to Aegis 0.3.0, each erases all secrets in the node's \
+                 vault, so export them first. A node also misses the SQL writes that its peers accept while it is down."
+        }
+    };
     let steps: Vec<String> = nodes.iter().map(|node| instructions(node)).collect();
     Err(format!(
-        "{} databases share {}, so they cannot be updated one at a time. Nothing was changed.\n\
-         Give each its own copy, and then run `aegis-updates adopt` again. Each step restarts one database, so wait \
-         until it is healthy before the next.\n\n{}",
-        nodes.len(),
+        "several databases share {}, so they cannot be updated one at a time. Nothing was changed.\n\n\
+         {advice}To separate them manually, follow these steps as root, and then run `aegis-updates adopt` again. Each \
+         step restarts one database, so wait until it is healthy before the next.{warning}\n\n{}",
         database.binary.display(),
         steps.join("\n\n")
     ))
@@ -76,13 +114,15 @@ fn instructions(database: &RunningDatabase) -> String {
             lines.push(drop_in_command(unit, "binary", &settings));
             lines.push(format!("systemctl restart {unit}"));
         }
-        DetectedManager::Pm2 { name, .. } if !name.contains(char::is_control) => {
-            let name = shell_quote(name);
+        DetectedManager::Pm2 { name, home } if !name.contains(char::is_control) => {
+            let (name, pm2) = (shell_quote(name), pm2_shell_command(home));
             lines.push(format!("# In your ecosystem file, set `script` of {name} to {copy} and `kill_timeout` to 300000"));
+            lines.push("# Replace ECOSYSTEM_FILE with the path of that file".to_owned());
             // The first restart raises the timeout, so that `delete` lets the database save its
-            // data.
+            // data. A wrong file name must fail before that.
             lines.push(format!(
-                "pm2 restart {name} --kill-timeout 300000 && pm2 delete {name} && pm2 start ECOSYSTEM_FILE --only {name} && pm2 save"
+                "file=$(realpath -e ECOSYSTEM_FILE) && {pm2} restart {name} --kill-timeout 300000 && {pm2} delete {name} && \
+                 {pm2} start \"$file\" --only {name} && {pm2} save"
             ));
         }
         _ => lines.push(format!(
@@ -90,7 +130,8 @@ fn instructions(database: &RunningDatabase) -> String {
             database.pid
         )),
     }
-    lines.join("\n")
+    // Indented lines are never wrapped.
+    lines.join("\n  ")
 }
 
 #[cfg(test)]

@@ -1,0 +1,109 @@
+//! Chooses the node name and the configuration file of each database. All functions block.
+
+use std::path::{Path, PathBuf};
+
+use aegis_updates_host::process::launch::argument;
+use aegis_updates_host::storage::files;
+
+use super::AdoptOptions;
+use super::discovery::RunningDatabase;
+use crate::config::{Config, DEFAULT_PATH, load};
+use crate::daemon::host;
+
+/// Returns a name and a path for each database, in the same order.
+pub(super) fn assign(
+    databases: &[RunningDatabase],
+    options: &AdoptOptions,
+) -> Result<Vec<(String, PathBuf)>, String> {
+    let has_defaults = options.name.is_none() && options.config == Path::new(DEFAULT_PATH);
+    let ports: Vec<u16> = databases.iter().map(|database| database.port).collect();
+    if databases.len() > 1 && !has_defaults {
+        return Err(format!(
+            "found databases on ports {ports:?}; select one with --port, or omit --name and --config to adopt all"
+        ));
+    }
+    let host_name = host_name().unwrap_or_else(|| "node-1".to_owned());
+    let own_names: Vec<_> = databases
+        .iter()
+        .map(|database| own_name(&database.launch.arguments))
+        .collect();
+    let installed = installed_configs();
+    let assigned = ports.iter().zip(&own_names).map(|(port, own_name)| {
+        // An adopted database keeps its file, whichever of the others are running.
+        let existing = installed
+            .iter()
+            .find(|(_, config)| host::port(config) == Some(*port));
+        if let Some((path, config)) = existing.filter(|_| has_defaults && is_unique(port, &ports)) {
+            return (config.node.name.to_string(), path.clone());
+        }
+        if databases.len() == 1 {
+            let name = options.name.as_ref().or(own_name.as_ref());
+            return (
+                node_name(name.unwrap_or(&host_name)),
+                options.config.clone(),
+            );
+        }
+        // Each node gets its own file, which an instance of the template unit runs.
+        let path = |name: &str| options.config.with_file_name(format!("{name}.toml"));
+        let name = own_name
+            .clone()
+            .filter(|name| is_unique(own_name, &own_names) && path(name) != options.config)
+            .unwrap_or_else(|| node_name(&format!("{host_name}-{port}")));
+        (name.clone(), path(&name))
+    });
+    Ok(assigned.collect())
+}
+
+/// Returns the valid configurations in the default directory, sorted by path.
+pub(super) fn installed_configs() -> Vec<(PathBuf, Config)> {
+    let default = Path::new(DEFAULT_PATH);
+    let entries = files::parent(default).read_dir().into_iter().flatten();
+    let mut paths: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
+    paths.retain(|path| path.extension() == default.extension());
+    paths.sort();
+    let read = |path: PathBuf| load::load(&path, []).ok().map(|config| (path, config));
+    paths.into_iter().filter_map(read).collect()
+}
+
+fn is_unique<T: PartialEq>(item: &T, all: &[T]) -> bool {
+    all.iter().filter(|other| *other == item).count() == 1
+}
+
+/// Returns the name that a database's arguments give it.
+fn own_name(arguments: &[String]) -> Option<String> {
+    ["--node-id", "--node-name"]
+        .into_iter()
+        .filter_map(|flag| argument(arguments, &[flag]))
+        .map(|name| node_name(&name))
+        .find(|name| !name.is_empty())
+}
+
+fn host_name() -> Option<String> {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
+    Some(name.trim().split('.').next()?.to_owned())
+}
+
+/// Converts `text` to a valid node name: at most 63 lowercase letters, digits and hyphens.
+fn node_name(text: &str) -> String {
+    let is_invalid = |character: char| !character.is_ascii_alphanumeric();
+    let text = text.to_ascii_lowercase().replace(is_invalid, "-");
+    text.trim_matches('-').chars().take(63).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn name_comes_from_the_node_id_or_else_the_node_name() {
+        for (arguments, expected) in [
+            ("--node-name AxonML", Some("axonml")),
+            ("--node-name A --node-id DB_1.Example", Some("db-1-example")),
+            ("--node-name 東京", None),
+            ("--port 1", None),
+        ] {
+            let arguments: Vec<_> = arguments.split(' ').map(str::to_owned).collect();
+            assert_eq!(own_name(&arguments).as_deref(), expected);
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Runs `doctor`, in the daemon's sandbox if it has one, and prints the results.
+
+use std::path::Path;
+
+use aegis_updates_cli::output::term::{self, note};
+use aegis_updates_cli::{Exit, Format, output};
+use aegis_updates_server::config::Config;
+use aegis_updates_server::daemon::doctor;
+use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
+use serde::{Deserialize, Serialize};
+
+use super::read;
+
+/// The result of `doctor`.
+#[derive(Serialize, Deserialize)]
+pub struct Diagnosis {
+    pub checks: Vec<Check>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Check {
+    pub name: String,
+    pub status: Status,
+    pub message: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Status {
+    Ok,
+    Warn,
+    Fail,
+}
+
+/// Runs `doctor`, which checks this host's setup and prints one line per check.
+pub async fn doctor(path: &Path, format: Format) -> Exit {
+    let Ok(config) = read(path) else {
+        return Exit::Configuration;
+    };
+    let diagnosis = diagnose(&config, path).await;
+    output::print_for_programs(format, &diagnosis);
+    for Check {
+        name,
+        status,
+        message,
+    } in &diagnosis.checks
+    {
+        let message = message.as_deref().unwrap_or_default();
+        term::data(&match status {
+            Status::Ok => format!("ok   {name}"),
+            Status::Warn => format!("warn {name}: {message}"),
+            Status::Fail => format!("FAIL {name}: {message}"),
+        });
+    }
+    if diagnosis
+        .checks
+        .iter()
+        .any(|check| check.status == Status::Fail)
+    {
+        Exit::Configuration
+    } else {
+        Exit::Reached
+    }
+}
+
+pub async fn diagnose(config: &Config, path: &Path) -> Diagnosis {
+    // If the daemon runs under its unit, or will, check the host as the daemon sees it.
+    let unit = DaemonUnit::for_config(path).filter(|_| !doctor::is_in_daemon_sandbox());
+    if let Some(unit) = unit.filter(|unit| unit.is_active() || !doctor::is_daemon_running(config)) {
+        match diagnose_in_sandbox(&unit, path) {
+            Some(diagnosis) => return diagnosis,
+            None => note!(
+                "warning: could not run in the sandbox of {}.service, so the daemon may have less access than shown here",
+                unit.name()
+            ),
+        }
+    }
+    let findings = doctor::run_checks(config, path)
+        .await
+        .into_iter()
+        .map(|finding| Check {
+            name: finding.name,
+            status: finding
+                .problem
+                .as_ref()
+                .map_or(Status::Ok, |_| Status::Fail),
+            message: finding.problem,
+        });
+    let warnings = doctor::warnings(config)
+        .await
+        .into_iter()
+        .map(|(name, warning)| Check {
+            name: name.to_owned(),
+            status: Status::Warn,
+            message: Some(warning),
+        });
+    Diagnosis {
+        checks: findings.chain(warnings).collect(),
+    }
+}
+
+/// Runs `doctor` again in the unit's sandbox. Returns `None` if it could not start there.
+fn diagnose_in_sandbox(unit: &DaemonUnit, path: &Path) -> Option<Diagnosis> {
+    let mut command = unit.sandboxed_command().ok()?;
+    command.arg(format!(
+        "--unit=aegis-updates-doctor-{}",
+        std::process::id()
+    ));
+    command
+        .arg(std::env::current_exe().ok()?)
+        .args(["doctor", "--output", "json", "--config"])
+        .arg(path);
+    serde_json::from_slice(&command.output().ok()?.stdout).ok()
+}

@@ -1,0 +1,131 @@
+//! Runs `adopt --set-up`, which turns the databases on this host into a cluster that is ready for a
+//! roll. It restarts no database.
+//!
+//! Each step reads what is already done from the files and the cluster, so repeating the command
+//! continues an interrupted run.
+
+mod cluster;
+mod text;
+
+use std::collections::BTreeSet;
+use std::fs::File;
+
+use aegis_updates_api::summary::Verdict;
+use aegis_updates_cli::commands::status;
+use aegis_updates_cli::output::term::{self, note};
+use aegis_updates_cli::{Exit, Globals, output};
+use aegis_updates_server::daemon::Identity;
+use aegis_updates_server::daemon::adopt::{self, AdoptOptions, GeneratedConfig};
+use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
+use serde_json::json;
+
+use self::cluster::Daemon;
+use super::doctor::{self, Status};
+use super::host_setup::{refuse_overwrite, write_drop_in};
+use super::login::{self, Mode};
+use super::{fail, fail_storage, read_valid_config};
+
+const LOCK_PATH: &str = "/run/aegis-updates.set-up.lock";
+
+pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> {
+    let _lock = lock().map_err(|message| fail(Exit::Refused, message))?;
+    let configs = adopt::adopt(options).map_err(|message| fail(Exit::Refused, message))?;
+    refuse_overwrite(&configs)?;
+    let units = configs.iter().map(|it| DaemonUnit::for_config(&it.path));
+    let Some(units) = units.collect::<Option<Vec<_>>>() else {
+        return Err(fail(Exit::Refused, text::NO_UNITS));
+    };
+    let nodes: Vec<_> = configs.iter().map(|config| &config.node).collect();
+    note!("{}", text::plan(&nodes));
+    for line in configs.iter().flat_map(|config| &config.install_note) {
+        note!("{line}");
+    }
+    aegis_updates_cli::ask(globals.yes, "Continue?").map_err(|failure| failure.report())?;
+
+    let (mut daemons, mut changed) = (Vec::new(), false);
+    for (generated, unit) in configs.iter().zip(units) {
+        if !generated.is_adopted {
+            generated.write().map_err(fail_storage)?;
+            note!("Wrote {}.", generated.path.display());
+        }
+        changed |= login::set_up(generated, Mode::after_confirmation(globals)).await;
+        daemons.push(prepare(generated, unit).await?);
+    }
+    check_new_nodes(&daemons).await?;
+    let client = cluster::connect(&daemons)?;
+    changed |= cluster::form(&daemons, &client).await?;
+    let summary = cluster::wait_until_started(&client).await?;
+
+    if !changed {
+        note!("no change: already set up");
+    }
+    term::remark(&format!(
+        "\n{}\n",
+        status::screen(&summary, false).join("\n").trim_end()
+    ));
+    if matches!(
+        summary.verdict,
+        Verdict::Attention | Verdict::Starting | Verdict::NoQuorum
+    ) {
+        return Err(fail(Exit::NeedsOperator, text::NOT_READY));
+    }
+    note!("{}", text::next_steps(&nodes, summary.nodes.len()));
+    let paths: Vec<_> = configs.iter().map(|config| &config.path).collect();
+    let result = json!({ "changed": changed, "configs": paths, "cluster": summary.cluster });
+    output::print_for_programs(globals.output, &result);
+    Ok(())
+}
+
+/// Keeps two runs from creating a cluster each.
+fn lock() -> Result<File, String> {
+    if !rustix::process::geteuid().is_root() {
+        return Err("`--set-up` needs root. Run `sudo aegis-updates adopt --set-up`".to_owned());
+    }
+    let file = File::create(LOCK_PATH)
+        .map_err(|error| format!("failed to create {LOCK_PATH}: {error}"))?;
+    file.try_lock()
+        .map_err(|_| "another `aegis-updates adopt --set-up` is running")?;
+    Ok(file)
+}
+
+/// Creates the other files that a configured daemon needs for its first start.
+async fn prepare(generated: &GeneratedConfig, unit: DaemonUnit) -> Result<Daemon, Exit> {
+    let config = read_valid_config(&generated.path).ok_or(Exit::Configuration)?;
+    let identity = Identity::load(&config.node.data_dir, &config.node.name)
+        .map_err(|error| fail(Exit::Storage, error))?;
+    let copied = generated.node.copy_binary(&config).await;
+    copied.map_err(|message| fail(Exit::Storage, message))?;
+    if identity.is_none() {
+        write_drop_in(&generated.path)?;
+    }
+    Ok(Daemon {
+        path: generated.path.clone(),
+        config,
+        unit,
+        cluster: identity.map(|identity| identity.cluster),
+    })
+}
+
+/// Runs the checks of `doctor` for the nodes that are not members yet.
+async fn check_new_nodes(daemons: &[Daemon]) -> Result<(), Exit> {
+    let (mut warnings, mut failures) = (BTreeSet::new(), String::new());
+    for daemon in daemons.iter().filter(|daemon| daemon.cluster.is_none()) {
+        for check in doctor::diagnose(&daemon.config, &daemon.path).await.checks {
+            let Some(message) = check.message else {
+                continue;
+            };
+            // The members on one host share its clock.
+            if check.status == Status::Fail && check.name != "clock" {
+                failures += &format!("{}: {}: {message}\n", daemon.path.display(), check.name);
+            } else {
+                warnings.insert(message);
+            }
+        }
+    }
+    warnings.iter().for_each(|text| note!("warning: {text}"));
+    if failures.is_empty() {
+        return Ok(());
+    }
+    let message = format!("these checks failed:\n{failures}{}", text::REPEAT);
+    Err(fail(Exit::Configuration, message))
+}

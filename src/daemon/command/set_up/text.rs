@@ -1,0 +1,91 @@
+//! What `adopt --set-up` prints before its question and at its end.
+
+use aegis_updates_host::process::detect::DetectedManager;
+use aegis_updates_server::daemon::adopt::DetectedNode;
+use serde_json::json;
+
+pub const REPEAT: &str = "Correct that, and run `aegis-updates adopt --set-up` again";
+pub const NO_UNITS: &str = "`--set-up` needs systemd and the units aegis-updates.service and aegis-updates@.service. \
+    Nothing was changed. Install the package or the tarball, or run `aegis-updates adopt` for the manual steps";
+pub const NOT_READY: &str =
+    "the cluster is set up, but its status is not OK. Run `aegis-updates explain` for the cause";
+
+/// Lists the nodes and the steps.
+pub fn plan(nodes: &[&DetectedNode]) -> String {
+    let width = nodes.iter().map(|node| node.name.len()).fold(0, usize::max);
+    let mut text = "Found on this host:\n".to_owned();
+    for node in nodes {
+        let manager = match &node.manager {
+            DetectedManager::Systemd { unit } => format!("systemd ({unit})"),
+            DetectedManager::Pm2 { name, .. } => format!("PM2 ({name})"),
+            _ => "to be managed by the built-in supervisor".to_owned(),
+        };
+        let data = match &node.data_dir {
+            Some(directory) => format!("data in {}", directory.display()),
+            None => "no --data-dir".to_owned(),
+        };
+        text += &format!(
+            "  {:width$}  port {}, {manager}, {data}\n",
+            node.name, node.port
+        );
+    }
+    text += "\nThis command restarts no database, and skips what is already done. It will:\n\
+        - write each node's configuration, and its database login if it needs one, to /etc/aegis-updates\n";
+    if nodes.iter().any(|node| node.moves_to.is_some()) {
+        text += "- copy the shared binary to /opt/aegis-updates/NODE; a node moves to its copy in its first roll\n";
+    }
+    text + "- start a daemon for each node, now and at every boot\n\
+        - form a cluster that accepts only uploaded releases, and arm its nodes\n"
+}
+
+/// Returns the change to the ecosystem file, and the command for the first roll.
+pub fn next_steps(nodes: &[&DetectedNode], cluster_size: usize) -> String {
+    let mut text = ecosystem_change(nodes).unwrap_or_default();
+    let names = |is_stored: bool| -> Vec<&str> {
+        let selected = nodes.iter().filter(|it| it.data_dir.is_some() == is_stored);
+        selected.map(|node| node.name.as_str()).collect()
+    };
+    let (stored, in_memory) = (names(true), names(false));
+    for name in &in_memory {
+        text += &format!(
+            "warning: {name} has no --data-dir, so any restart erases its data. A roll that includes it names what \
+             would be lost, and needs `--accept-loss`.\n\n"
+        );
+    }
+    let (purpose, flags) = if cluster_size == 1 {
+        (
+            "a release, which interrupts the only node",
+            " --allow-downtime".to_owned(),
+        )
+    } else if in_memory.is_empty() || stored.is_empty() {
+        ("a release", String::new())
+    } else {
+        (
+            "a release to the other nodes",
+            format!(" --nodes {}", stored.join(",")),
+        )
+    };
+    format!("{text}To roll {purpose}, run:\n  aegis-updates roll VERSION --file FILE{flags}")
+}
+
+fn ecosystem_change(nodes: &[&DetectedNode]) -> Option<String> {
+    let lines = nodes.iter().filter_map(|node| {
+        let DetectedManager::Pm2 { name, .. } = &node.manager else {
+            return None;
+        };
+        let (name, script) = (
+            json!(name),
+            json!(node.moves_to.as_ref()?.to_string_lossy()),
+        );
+        Some(format!(
+            "  name: {name}, script: {script}, kill_timeout: 300000,\n"
+        ))
+    });
+    let lines: String = lines.collect();
+    (!lines.is_empty()).then(|| {
+        format!(
+            "If you have a PM2 ecosystem file, set these values in it now. Do not restart or reload the apps.\n{lines}\
+             warning: after a roll, the unedited file would start the old binary on newer data.\n\n"
+        )
+    })
+}
