@@ -34,14 +34,11 @@ pub fn render(scenario: &ScenarioResult) -> String {
         .iter()
         .filter(|request| matches!(request.outcome, Outcome::Failed { .. }));
     let mut lines = vec![
+        format!("  nodes    {}", updates.join(", ")),
         format!(
-            "  plan     {} in {} s: {}",
+            "  plan     {} in {} s: {}; at most {peak} down",
             lowercase_words(&scenario.status),
             scenario.to_ms.saturating_sub(scenario.from_ms) / 1_000,
-            updates.join(", ")
-        ),
-        format!(
-            "  nodes    {}; at most {peak} down at a time",
             versions.map_or("unknown", |verdict| verdict.detail.as_str())
         ),
         format!(

@@ -218,8 +218,8 @@ fn summary_and_progress_describe_nodes_and_clients() {
     let result = passing_result();
     assert_eq!(
         summary::render(&result),
-        "  plan     completed in 13 s: n2 updated, n3 updated, n1 updated
-  nodes    n1 1.1.0, n2 1.1.0, n3 1.1.0; at most 1 down at a time
+        "  nodes    n2 updated, n3 updated, n1 updated
+  plan     completed in 13 s: n1 1.1.0, n2 1.1.0, n3 1.1.0; at most 1 down
   clients  0 of 2201 requests failed, 0 of 1 writes lost"
     );
     assert_eq!(
