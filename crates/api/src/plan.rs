@@ -23,6 +23,7 @@ use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::{NodeName, PlanId, SnapshotId};
+use aegis_updates_core::decision::attention::check_pending_plan;
 use aegis_updates_core::plans::cost::Cost;
 use aegis_updates_core::plans::data_policy::DataPolicy;
 use aegis_updates_core::plans::progress::{Progress, Step};
@@ -371,6 +372,9 @@ fn versions(nodes: &[PlanNode]) -> BTreeMap<String, Vec<NodeName>> {
 fn next(plan: &plan::Plan, state: &State) -> Vec<String> {
     let id = plan.id;
     let commands: &[&str] = match &plan.status {
+        plan::Status::Pending if check_pending_plan(state, plan).is_err() => {
+            &["explain ID", "plan cancel ID"]
+        }
         plan::Status::Pending if approvals::check(state, plan).is_err() => &[
             "plan approve ID --key FILE --token-file FILE",
             "plan cancel ID",

@@ -177,7 +177,7 @@ impl Summary {
                 .map(|plan| ProgressSummary::from_plan(plan, state)),
             beside: state.active_plan_ids().into_iter().skip(1).collect(),
             nodes,
-            newest_update: newest_update(state)
+            newest_update: update_to_report(state)
                 .map(|plan| NewestUpdate::from_plan(plan, state, inputs.wall_ms)),
             not_begun: UnstartedUpdate::from_state(state, inputs.wall_ms),
             cluster: inputs.cluster,
@@ -233,7 +233,7 @@ fn verdict(state: &State, inputs: &SummaryInputs) -> Verdict {
             Kind::Drain => Verdict::Maintenance,
             Kind::Rollback => Verdict::GoingBack,
         },
-        None if settling_node(inputs).is_some() => Verdict::Starting,
+        None if state.nodes.is_empty() || settling_node(inputs).is_some() => Verdict::Starting,
         None if all_reachable && all_reported && !state.is_membership_settling() => Verdict::Ok,
         None => Verdict::Starting,
     }
@@ -484,6 +484,10 @@ fn plan_activity(node: &Node, state: &State) -> Option<(&'static str, Option<u64
     let plan = state.active_plan_of(&node.node)?;
     let progress = plan.nodes.get(&node.node)?;
     let doing = match &progress.status {
+        progress::Status::RollingBack { step: None } => wait_reasons::AWAITING_ROLLBACK,
+        progress::Status::Updating { step: None } if plan.is_rollback_plan() => {
+            wait_reasons::AWAITING_ROLLBACK
+        }
         progress::Status::Updating { step } | progress::Status::RollingBack { step } => {
             wait_reasons::describe_step(*step)
         }
@@ -582,6 +586,26 @@ impl UnstartedUpdate {
             ended_ms_ago,
         })
     }
+}
+
+/// Returns the newest update or, if no node runs that, an earlier one that was rolled back since.
+///
+/// `rollback` acts on this update by default, so an earlier one must have no node left to roll back.
+fn update_to_report(state: &State) -> Option<&Plan> {
+    let newest = newest_update(state)?;
+    let is_undone = |update: &Plan| unfinished_targets(state, update).is_empty();
+    let later_plans = state
+        .plans
+        .values()
+        .rev()
+        .take_while(|it| it.id > newest.id);
+    let undone = later_plans
+        .filter(|plan| plan.status == Status::Completed)
+        .find_map(|plan| state.plans.get(&plan.rolls_back?));
+    let supersedes = |update: &&Plan| {
+        update.is_update() && newest.status.is_final() && is_undone(newest) && is_undone(update)
+    };
+    Some(undone.filter(supersedes).unwrap_or(newest))
 }
 
 impl NewestUpdate {

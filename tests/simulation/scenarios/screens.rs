@@ -6,6 +6,8 @@
 //! Further tests check that `watch` stays short, that the output has no internal terms, and that
 //! `rollback` finds a rollback that is already running.
 
+mod outcomes;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

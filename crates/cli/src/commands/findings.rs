@@ -54,6 +54,10 @@ pub(super) async fn can_review(session: &Session, body: &CreatePlan) -> Result<b
 
 /// Returns the findings to print, once, when every node has been rehearsed.
 pub(super) fn take(plan: &Plan) -> Option<String> {
+    // A drain's own report shows its findings.
+    if plan.kind == Kind::Drain {
+        return None;
+    }
     let is_staging =
         |node: &PlanNode| matches!(node.status, NodeStatus::Pending | NodeStatus::Staging);
     let mut shown = SHOWN.lock().unwrap_or_else(PoisonError::into_inner);

@@ -12,6 +12,7 @@ use aegis_updates_api::plan::{Direction, NodeStatus, Plan, PlanNode, PlanStatus}
 use aegis_updates_api::plans::{Execute, PlanRef, PlanResponse, PlanWriteResponse, Plans, Resume};
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::journal::messages::explain_code;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -218,7 +219,7 @@ const PLANS: &[Column<Plan>] = columns![Plan:
     "PLAN" id, "KIND" kind, "VERSION" version, "STATUS" status, "CREATED" created_at, "BY" creator,
 ];
 const PLAN: &[Column<Plan>] = columns![Plan:
-    "plan" id, "kind" kind, "version" version, "status" status, "detail" detail,
+    "plan" id, "kind" kind, "version" version, "status" status, "detail" detail as format_detail,
     "paused from" paused_from, "rollback of" takes_back, "url" binary_url, "sha256" sha256,
     "revision" revision, "created" created_at, "by" creator, "approved by" approved_by,
     "ended" ended_at, "mixed versions" mixed, "point of no return" point_of_no_return, "snapshot" snapshot,
@@ -228,6 +229,10 @@ const PLAN_NODES: &[Column<PlanNode>] = columns![PlanNode:
     "NODE" node, "STATUS" status, "STEP" step, "VERSION" version, "HEALTHY" healthy,
     "IN PROGRESS" in_hand, "FAILURE" class, "DETAIL" detail,
 ];
+
+fn format_detail(detail: &Option<String>) -> String {
+    output::cell(&detail.as_deref().map(explain_code))
+}
 
 pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> CommandResult {
     match verb {

@@ -7,6 +7,8 @@
 //! A journal record holds one `Fact`, such as a change of a node's status. `json_events` prints the
 //! records to stdout as JSON lines instead of showing progress.
 
+mod receipt;
+
 use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -15,24 +17,22 @@ use aegis_updates_api::client::Error;
 use aegis_updates_api::journal::{Event, JournalCursor, Record};
 use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{PlanResponse, PlanWriteResponse};
-use aegis_updates_api::summary::{Summary, Verdict};
+use aegis_updates_api::summary::Summary;
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::text::split_log;
 use aegis_updates_core::decision::wait::Wait;
-use aegis_updates_core::decision::wait_reasons::{
-    DATA_LOSS_PENDING, DATA_LOST, OUT_OF_ROTATION, ROLLBACK_FAILED,
-};
+use aegis_updates_core::decision::wait_reasons::{DATA_LOSS_PENDING, DATA_LOST, OUT_OF_ROTATION};
 use aegis_updates_core::host_machine::FALLBACK_NOTE;
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::plans::progress::Step;
-use aegis_updates_core::plans::spec::Kind;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use sse_stream::{Sse, SseByteStream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{drain, findings, journal, plan, status};
+pub use self::receipt::receipt;
+use super::{findings, journal, plan, status};
 use crate::args::Format;
 use crate::exit::{Exit, Failure};
 use crate::output::records;
@@ -238,100 +238,6 @@ impl Screen {
     }
 }
 
-/// Renders the final report of a plan: its outcome, how long nodes were out of rotation, and how to
-/// roll it back.
-pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
-    let id = plan.id;
-    if plan.is_drained() {
-        return drain::drained_report(plan);
-    }
-    let took = plan
-        .took_ms
-        .map_or_else(String::new, |ms| format!(" after {}", format_duration(ms)));
-    let why = plan.detail.as_ref().map(|why| format!(": {why}"));
-    let why = why.unwrap_or_default();
-    let versions: Vec<&str> = plan.versions.keys().map(String::as_str).collect();
-    let versions = versions.join(" and ");
-    let is_done = matches!(plan.status, PlanStatus::Completed | PlanStatus::RolledBack);
-    let outcome_text = match plan.status {
-        PlanStatus::Completed if plan.kind == Kind::Drain => {
-            format!("Done{took}: {} back in rotation.", format_nodes(plan))
-        }
-        PlanStatus::Completed => {
-            let version = plan.version.as_ref().unwrap_or(&versions);
-            format!("Done{took}: {} on {version}.", format_nodes(plan))
-        }
-        PlanStatus::RolledBack => format!("Rolled back to {versions}{took}{why}"),
-        PlanStatus::Failed => format!("{id} failed{took}{why}"),
-        PlanStatus::Cancelled => format!("{id} was cancelled{took}{why}"),
-        // The status screen that is appended below already shows the reason.
-        PlanStatus::Paused
-            if summary
-                .zip(plan.detail.as_ref())
-                .is_some_and(|(summary, why)| summary.headline.contains(why)) =>
-        {
-            format!("{id} is paused.")
-        }
-        PlanStatus::Paused => format!("{id} is paused{why}"),
-        status => format!("{id} is {status:?}{why}"),
-    };
-    let mut lines = status::wrapped(&outcome_text, status::WIDTH, "    ");
-    lines.extend(crate::options::data_policy::notes(plan));
-    let cost = &plan.cost;
-    // Report the time out of rotation only after the plan has ended. Until then, the figures omit a
-    // node that is still out of rotation.
-    if cost.max_out_of_rotation > 0 && plan.ended_at.is_some() {
-        let max_nodes = cost.max_out_of_rotation;
-        let longest = format_duration(cost.longest_out_of_rotation_ms);
-        lines.push(format!(
-            "Out of rotation: at most {max_nodes} at a time, for up to {longest}."
-        ));
-    }
-    let can_be_undone = plan.kind == Kind::Update && plan.point_of_no_return.is_none();
-    if plan.status == PlanStatus::Completed && can_be_undone && cost.max_out_of_rotation > 0 {
-        let flags = crate::options::data_policy::rollback_flags(plan);
-        lines.push(format!("To roll back:  aegis-updates rollback {id}{flags}"));
-    }
-    // If all is well, add the quarantine hint for this update, if any. Otherwise, append the status
-    // screen.
-    let is_healthy = |summary: &Summary| is_done && summary.verdict == Verdict::Ok;
-    let update = summary.filter(|summary| is_healthy(summary));
-    let update = update.and_then(|summary| summary.newest_update.as_ref());
-    if let Some(update) = update.filter(|update| update.plan == id) {
-        lines.extend(status::let_in(update));
-    }
-    if let Some(summary) = summary.filter(|summary| !is_healthy(summary)) {
-        lines.push(String::new());
-        lines.extend(status::screen(&without_outcome(summary, plan), false));
-    }
-    status::keep_first_log(lines)
-}
-
-/// Returns the summary without the parts that repeat why `plan` failed.
-fn without_outcome(summary: &Summary, plan: &Plan) -> Summary {
-    let mut rest = summary.clone();
-    rest.not_begun = rest.not_begun.filter(|attempt| attempt.plan != plan.id);
-    if summary.verdict == Verdict::Attention && plan.detail.is_some() {
-        rest.newest_update = rest.newest_update.filter(|update| update.plan != plan.id);
-    }
-    for wait in rest
-        .waits
-        .iter_mut()
-        .filter(|wait| wait.code == ROLLBACK_FAILED)
-    {
-        if let Some((what, why)) = wait.detail.split_once(": ")
-            && plan
-                .detail
-                .as_ref()
-                .is_some_and(|detail| detail.contains(why))
-        {
-            let length = what.len();
-            wait.detail.truncate(length);
-        }
-    }
-    rest
-}
-
 /// Warns once of each of the plan's nodes that has a loss. A loss does not fail the release, so neither
 /// the exit code nor the plan's JSON shows it.
 fn warn_of_losses(plan: &Plan, summary: &Summary, warned: &mut BTreeSet<Option<String>>) {
@@ -436,6 +342,7 @@ pub struct Teller {
     previous: Option<String>,
     /// The last node failure that was printed. The plan's records repeat it.
     failure: Option<String>,
+    repeats: status::Repeats,
 }
 
 impl Teller {
@@ -446,7 +353,7 @@ impl Teller {
         let description = fact
             .sentence()
             .filter(|text| self.previous.as_ref() != Some(text))?;
-        let line = records::brief_line(record, self.failure.as_deref());
+        let line = records::brief_line(record, self.failure.as_deref(), &mut self.repeats);
         if matches!(&fact, Fact::NodeStatus { to, .. } if to == "Failed") {
             self.failure = Some(split_log(&description).0);
         }
@@ -543,6 +450,7 @@ impl EventPrinter {
         }
         self.quiet_since = None;
         if let Ok(summary) = session.client.summary().await {
+            let summary = self.formatter.repeats.shorten_summary(&summary);
             remark(&status::reasons(&summary).join("\n"));
         }
     }
@@ -588,15 +496,6 @@ impl EventPrinter {
             } => has_stopped(session, id).await,
             _ => false,
         }
-    }
-}
-
-/// Lists the plan's nodes by name, or returns their count if there are more than five.
-fn format_nodes(plan: &Plan) -> String {
-    let names: Vec<&str> = plan.nodes.iter().map(|node| node.node.as_str()).collect();
-    match names.len() {
-        ..=5 => names.join(", "),
-        count => format!("{count} nodes"),
     }
 }
 

@@ -7,7 +7,7 @@ use aegis_updates_core::journal::record::actor_name;
 use comfy_table::{ContentArrangement, Table, presets};
 
 use super::{Column, cell};
-use crate::commands::status::wrapped;
+use crate::commands::status::{Repeats, wrapped};
 use crate::output;
 
 /// The width at which output is wrapped.
@@ -38,7 +38,11 @@ pub fn line(record: &Record) -> String {
 }
 
 /// Like `line`, but omits any quoted log, and `known_cause` if the record gives it as its reason.
-pub(crate) fn brief_line(record: &Record, known_cause: Option<&str>) -> String {
+pub(crate) fn brief_line(
+    record: &Record,
+    known_cause: Option<&str>,
+    repeats: &mut Repeats,
+) -> String {
     let mut text = split_log(&description(record)).0;
     if let Some(cause) = known_cause {
         text = text.replace(&format!(": {cause}"), "");
@@ -47,7 +51,7 @@ pub(crate) fn brief_line(record: &Record, known_cause: Option<&str>) -> String {
         &time(record),
         actor_name(&record.actor),
         DEFAULT_ACTOR_WIDTH,
-        &text,
+        &repeats.shorten(&text),
     )
 }
 

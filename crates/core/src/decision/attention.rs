@@ -21,11 +21,11 @@ use super::{
 };
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeName, PlanId};
-use crate::base::limits::HEALTH_AGE_MAX;
+use crate::base::limits::{HEALTH_AGE_MAX, STUCK_AFTER};
 use crate::base::text::format_names;
 use crate::data::status::DataStatus;
 use crate::fleet::node::Node;
-use crate::fleet::view::{ClusterView, Host, Sample};
+use crate::fleet::view::{ClusterView, Host, Liveness, Sample};
 use crate::plans::gates::Gate;
 use crate::plans::plan::{Plan, Status};
 use crate::plans::spec::{Kind, Release};
@@ -39,7 +39,9 @@ use crate::state_machine::commands::release::{roll_back_revoked, roll_newest};
 use crate::state_machine::plan_start::check_no_conflict;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::State;
-use crate::state_machine::{approvals, hold_gates, no_return, preconditions, restart};
+use crate::state_machine::{
+    approvals, hold_gates, no_return, preconditions, quarantine, restart, validation,
+};
 
 /// Returns everything that the cluster is waiting for or that needs an operator, most urgent first.
 pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
@@ -252,6 +254,23 @@ fn deduplicate_waits(state: &State, view: &ClusterView, mut waits: Vec<Wait>) ->
     waits
 }
 
+/// Returns an error if the cluster has changed so that neither approvals nor waiting would let a
+/// pending plan start.
+pub fn check_pending_plan(state: &State, plan: &Plan) -> Result<(), Refusal> {
+    preconditions::check_identity_epoch(state, plan)?;
+    let release = plan.release.as_ref();
+    // An active plan is still changing the binaries that the other checks depend on.
+    if plan.kind == Kind::Rollback || state.active_plan().is_some() {
+        return release.map_or(Ok(()), |release| quarantine::check(state, release));
+    }
+    validation::check_request(
+        state,
+        release,
+        plan.requested_nodes.as_ref(),
+        &plan.strategy,
+    )
+}
+
 /// Describes what a plan that has not been executed is waiting for.
 pub fn pending_plan_wait(state: &State, plan: &Plan) -> Wait {
     if let Err(refusal) = preconditions::check_identity_epoch(state, plan) {
@@ -263,6 +282,9 @@ pub fn pending_plan_wait(state: &State, plan: &Plan) -> Wait {
             refusal.to_string(),
         );
         return wait.help("to cancel it, so that you can create a new plan", cancel);
+    }
+    if let Err(refusal) = check_pending_plan(state, plan) {
+        return wait_reasons::cannot_start(plan.id, &refusal);
     }
     match approvals::check(state, plan) {
         Err(Refusal::NotApproved {
@@ -289,6 +311,11 @@ fn node_wait(state: &State, view: &ClusterView, node: &Node) -> Option<Wait> {
     let name = &node.name;
     let host = view.hosts.get(name)?;
     let Some(sample) = host.fresh_sample() else {
+        // A host joins before its daemon is started.
+        if node.sequence == 0 && node.marked_down.is_none() && host.liveness == Liveness::Unknown {
+            let wait = || wait_reasons::never_reported(name).since(host.unreachable_for.0);
+            return (host.unreachable_for > STUCK_AFTER).then(wait);
+        }
         // A newly elected leader has no samples yet, so allow time for them to arrive.
         let is_unreachable = host.unreachable_for > HEALTH_AGE_MAX;
         return is_unreachable.then(|| match &node.marked_down {

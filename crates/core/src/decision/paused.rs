@@ -131,7 +131,7 @@ struct UnreachableNode {
 fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
     let id = plan.id;
     let why = wait_reasons::plan_detail(plan);
-    let why = why.as_deref().map_or("an operator paused it", explain_code);
+    let why = explain_code(why.as_deref().unwrap_or("an operator paused it"));
     let detail = format!("{} is paused: {why}", describe_plan(plan));
     let mut wait = Wait::needs_operator("paused", &id, detail);
     // For each unreachable node: skip it, start its daemon or remove it.
@@ -161,6 +161,8 @@ fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
     if obstacles.unreachable.is_empty() && !(is_blocked && can_roll_back) {
         let when = if plan.cancelling {
             "to finish cancelling it".to_owned()
+        } else if !plan.is_update() && !plan.is_rollback_plan() {
+            "to continue it".to_owned()
         } else {
             format!("to continue to {}", describe_destination(plan, direction))
         };

@@ -187,6 +187,16 @@ fn unexpected_health_error(
     (!sample.healthy && !is_outdated && !is_normal).then_some(error)
 }
 
+/// Returns whether the node is due to be rolled back, and its host has reported no step of that yet.
+fn awaits_rollback(plan: &Plan, progress: &Progress) -> bool {
+    match progress.status {
+        Status::RollingBack { step: None } => true,
+        Status::Updating { step: None } => plan.is_rollback_plan(),
+        Status::Failed { .. } => plan.status == plan::Status::RollingBack,
+        _ => false,
+    }
+}
+
 /// Describes the wait for a host that is working on its node, including what happens if the
 /// database stays unhealthy.
 pub(crate) fn host_working_wait(
@@ -215,6 +225,13 @@ pub(crate) fn host_working_wait(
     let Some(progress) = plan.nodes.get(&node.name) else {
         return wait_reasons::host_working(&node.name, None, None);
     };
+    let for_ms = state.run_ms().saturating_sub(progress.since_run_ms);
+    if awaits_rollback(plan, progress) {
+        let earlier_step = sample.step.filter(|_| sample.generation < node.generation);
+        let error = sample.remarks.unhealthy_reason.as_deref();
+        let error = error.filter(|_| !sample.healthy);
+        return wait_reasons::awaiting_rollback(&node.name, earlier_step, error).since(for_ms);
+    }
     let (Status::Updating { step } | Status::RollingBack { step }) = progress.status else {
         return wait_reasons::host_working(&node.name, None, None);
     };
@@ -227,7 +244,6 @@ pub(crate) fn host_working_wait(
         return wait_reasons::host_check_failing(&node.name, problem);
     }
     // Otherwise report the current step.
-    let for_ms = state.run_ms().saturating_sub(progress.since_run_ms);
     let timeout = step.and_then(|step| step_timeout(plan, node, step));
     let health_error = unexpected_health_error(sample, step, for_ms, timeout);
     let wait = wait_reasons::host_working(&node.name, step, health_error).since(for_ms);

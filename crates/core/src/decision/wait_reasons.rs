@@ -18,7 +18,7 @@ use crate::access::replacement::Replacement;
 use crate::base::ids::{NodeName, PlanId};
 use crate::base::text::format_names;
 use crate::fleet::ca_rotation::Phase;
-use crate::journal::messages::without_rollback_notice;
+use crate::journal::messages::{explain_code, without_rollback_notice};
 use crate::plans::gates::BlockedGate;
 use crate::plans::plan::{Plan, Status};
 use crate::plans::progress::{self, Step};
@@ -28,6 +28,7 @@ use crate::policy::Reason;
 use crate::releases::quarantine::Quarantine;
 use crate::releases::repository::Dispute;
 use crate::state_machine::commands::release::roll_back_revoked::RollbackTiming;
+use crate::state_machine::refusal::Refusal;
 
 /// The code of the wait for a healthy node that is not in rotation yet.
 pub const OUT_OF_ROTATION: &str = "out_of_balancer";
@@ -119,6 +120,28 @@ pub fn staging(plan: &Plan, node: &NodeName, is_rehearsing: bool, for_ms: u64) -
 /// Describes the current step of a node in progress. `None` means that it has not started one.
 pub fn describe_step(step: Option<Step>) -> &'static str {
     step.map_or("next in line", Step::description)
+}
+
+/// The activity of a node whose host has not started its rollback yet.
+pub const AWAITING_ROLLBACK: &str = "waiting to roll back";
+
+/// The host has not started the node's rollback. `earlier_step` is a step of older work that it is
+/// still running, such as the stop of a database that hangs.
+pub(crate) fn awaiting_rollback(
+    node: &NodeName,
+    earlier_step: Option<Step>,
+    health_error: Option<&str>,
+) -> Wait {
+    let mut detail = format!("{node} is {AWAITING_ROLLBACK}");
+    if let Some(step) = earlier_step {
+        detail += &format!(", because it is still {}", step.description());
+    }
+    let Some(error) = health_error else {
+        return Wait::transient("host_working", node, detail);
+    };
+    detail += &format!("; its health check fails: {error}");
+    Wait::transient("host_working", node, detail)
+        .help(format!("on {node}, to diagnose it"), "aegis-updates doctor")
 }
 
 /// `health_error` is the database's last failed health response. It is shown only in steps in which
@@ -368,6 +391,19 @@ pub fn not_executed(plan: PlanId) -> Wait {
         .help("to cancel it", format!("aegis-updates plan cancel {plan}"))
 }
 
+/// `plan execute` would be rejected with `refusal`.
+pub(crate) fn cannot_start(plan: PlanId, refusal: &Refusal) -> Wait {
+    let detail = format!("{plan} cannot be started: {refusal}");
+    Wait::new(
+        WaitKind::Offer,
+        "not_executed",
+        Some(plan.to_string()),
+        detail,
+    )
+    .then(refusal.remedy())
+    .help("to cancel it", format!("aegis-updates plan cancel {plan}"))
+}
+
 /// A pending plan cannot start until another plan ends.
 pub(crate) fn queued_behind(plan: PlanId, active_plan: PlanId) -> Wait {
     let detail = format!("{plan} was created and can be started after {active_plan} ends");
@@ -387,6 +423,11 @@ pub fn daemon_unreachable(node: &NodeName, is_serving: Option<bool>) -> Wait {
         }
         None => format!("the daemon on {node} is unreachable"),
     };
+    Wait::needs_operator("daemon_silent", node, detail).help_unreachable_host(node)
+}
+
+pub(crate) fn never_reported(node: &NodeName) -> Wait {
+    let detail = format!("{node} has joined, but its daemon has not reported yet");
     Wait::needs_operator("daemon_silent", node, detail).help_unreachable_host(node)
 }
 
@@ -578,11 +619,13 @@ pub fn observe_only(nodes: &[&str]) -> Wait {
 }
 
 /// Returns the reason for the plan's status, without a rollback notice that no longer applies.
+/// Only a paused plan keeps a reason that is stored as a code, because scripts match it there.
 pub fn plan_detail(plan: &Plan) -> Option<String> {
     let detail = plan.detail.as_ref()?;
     Some(match plan.rollback_notice_until_run_ms {
         Some(_) => detail.clone(),
-        None => without_rollback_notice(detail),
+        None if matches!(plan.status, Status::Paused { .. }) => without_rollback_notice(detail),
+        None => without_rollback_notice(&explain_code(detail)),
     })
 }
 
@@ -615,7 +658,7 @@ pub fn target_versions(plan: &Plan) -> String {
     versions.into_iter().collect::<Vec<_>>().join(" and ")
 }
 
-/// Returns the versions that the nodes ran before the plan, or `?` if no host has reported one.
+/// Returns the versions that the nodes ran before the plan, or a description if no host has reported one.
 pub fn previous_versions(plan: &Plan) -> String {
     let release = plan.release.as_ref().map(|release| release.sha256);
     let targets = plan.nodes.values();
@@ -624,7 +667,7 @@ pub fn previous_versions(plan: &Plan) -> String {
     let targets = targets.filter(|target| Some(target.digest) != release);
     let versions: BTreeSet<&str> = targets.map(|target| target.version.as_str()).collect();
     if versions.is_empty() {
-        "?".to_owned()
+        "the previous version".to_owned()
     } else {
         versions.into_iter().collect::<Vec<_>>().join(" and ")
     }

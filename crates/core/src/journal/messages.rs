@@ -45,17 +45,19 @@ pub fn status_verb<'a>(from: &str, to: &'a str) -> &'a str {
 pub fn detail_suffix(detail: &Option<String>) -> String {
     let detail = detail
         .as_ref()
-        .map(|detail| format!(": {}", without_rollback_notice(explain_code(detail))));
+        .map(|detail| format!(": {}", without_rollback_notice(&explain_code(detail))));
     detail.unwrap_or_default()
 }
 
 /// Returns the sentence for a plan's detail that is stored as a code, and any other detail as it is.
-pub(crate) fn explain_code(detail: &str) -> &str {
-    match detail {
-        crate::plans::data_policy::REVIEW_PAUSE => {
-            "the rehearsal found that a rollback would lose data"
-        }
-        other => other,
+pub fn explain_code(detail: &str) -> String {
+    if detail == crate::plans::data_policy::REVIEW_PAUSE {
+        return "the rehearsal found that a rollback would lose data".to_owned();
+    }
+    let node = detail.strip_prefix("data_lost (");
+    match node.and_then(|rest| rest.strip_suffix(')')) {
+        Some(node) => format!("a loss of data was reported on {node}"),
+        None => detail.to_owned(),
     }
 }
 

@@ -144,6 +144,13 @@ fn convert_error(source: &str, error: &toml::de::Error) -> Error {
                 nearest: nearest.map(|(_, known)| known.to_owned()),
             }
         }
+        // A subtable creates `[database.http]` even if the file has no such heading.
+        Some("health") if message.starts_with("missing field") => Error::Malformed {
+            source: source.to_owned(),
+            why: "the tables under [database.http] configure `adapter = \"http\"`, which also needs \
+                  [database.http.health]. To count a data model of Aegis, use [database.inventory.NAME]"
+                .to_owned(),
+        },
         _ => Error::Malformed {
             source: source.to_owned(),
             why: error.to_string().trim_end().to_owned(),

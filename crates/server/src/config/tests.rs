@@ -22,6 +22,13 @@ fn wan_profile_is_valid_with_the_other_defaults() {
 }
 
 #[test]
+fn http_inventory_alone_names_the_table_for_aegis() {
+    let text = format!("{EXAMPLE}\n[database.http.inventory]\n");
+    let error = read(&text, &[]).unwrap_err().to_string();
+    assert!(error.contains("use [database.inventory.NAME]"), "{error}");
+}
+
+#[test]
 fn example_is_valid() {
     assert_eq!(problem_keys(EXAMPLE, &[]), Vec::<&str>::new());
 }

@@ -98,6 +98,13 @@ function dataFindings(plan) {
   });
 }
 
+/** @param {string} detail A plan's reason. That of a paused plan may be a code. */
+function explainCode(detail) {
+  return detail
+    .replace(/^rollback_would_lose_data$/, "the rehearsal found that a rollback would lose data")
+    .replace(/^data_lost \((.+)\)$/, "a loss of data was reported on $1");
+}
+
 /**
  * Shows the plan's reason, and any node failure that the reason does not include.
  * @param {Plan} plan
@@ -112,7 +119,7 @@ function reasons(plan) {
   // The plan's copy of a node's log may be shortened.
   const fullDetail = failed.find((node) => isIncluded(node) && plan.detail.includes(node.node))?.detail ?? plan.detail;
   return [
-    ...(plan.detail ? [show(causeOf(plan.detail), fullDetail)] : []),
+    ...(plan.detail ? [show(explainCode(causeOf(plan.detail)), fullDetail)] : []),
     ...others.map(([cause, nodes]) => show(`On ${nodes}: ${cause}`, failed.find((node) => causeOf(node.detail) === cause).detail)),
   ];
 }
@@ -286,8 +293,7 @@ function rehearsalResult(plan, node, reported) {
   const findings = [...(reported ? [reported] : []), ...failure, ...node.data_notes];
   if (findings.length) return findings.map(capital).join("\n");
   if (plan.data_policy?.skip_rehearsal) return "Skipped";
-  const isStaged = !["Pending", "Staging", "Failed", "Skipped"].includes(node.status);
-  return isStaged ? "No findings (passed or not run)" : "No result";
+  return "None reported";
 }
 
 /**

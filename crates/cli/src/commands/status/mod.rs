@@ -10,6 +10,7 @@
 //! their names because they are part of the released library API.
 
 mod nodes;
+mod repeats;
 mod wrap;
 
 use std::collections::BTreeMap;
@@ -21,7 +22,9 @@ use aegis_updates_api::summary::{NewestUpdate, Summary, Verdict};
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::decision::wait_reasons::{Help, ROLLBACK_FAILED, Wait, WaitKind};
+use aegis_updates_core::journal::messages::explain_code;
 
+pub(crate) use self::repeats::Repeats;
 pub(crate) use self::wrap::keep_first_log;
 pub use self::wrap::wrapped;
 use super::compat;
@@ -139,6 +142,7 @@ pub fn screen(summary: &Summary, coloured: bool) -> Vec<String> {
 }
 
 fn plain_screen(summary: &Summary) -> Vec<String> {
+    let summary = &Repeats::default().shorten_summary(summary);
     let mut lines = wrapped(&headline(summary), WIDTH, "    ");
     lines.extend(rollback_reason(summary));
     lines.push(String::new());
@@ -266,8 +270,8 @@ const fn word(verdict: Verdict) -> &'static str {
     }
 }
 
-/// Describes the outcome of the newest update. If the cluster is idle, adds the optional commands
-/// to roll it back or lift its quarantine.
+/// Describes the outcome of the newest update and its quarantine. If the cluster is idle, adds the
+/// command to roll it back.
 fn last_update_lines(update: &NewestUpdate, waits: &[Wait], is_idle: bool) -> Vec<String> {
     let Some(ended_ms_ago) = update.ended_ms_ago else {
         return Vec::new();
@@ -302,10 +306,7 @@ fn last_update_lines(update: &NewestUpdate, waits: &[Wait], is_idle: bool) -> Ve
     };
     let mut lines = vec![String::new()];
     lines.extend(wrapped(&format!("Last update: {outcome}"), WIDTH, "    "));
-    // If something is wrong, the waits already list the relevant commands.
-    if is_idle {
-        lines.extend(let_in(update));
-    }
+    lines.extend(quarantine_notice(update, waits));
     let has_failed = waits.iter().any(|wait| wait.code == ROLLBACK_FAILED);
     if is_idle && !has_failed && !update.back.is_empty() {
         // Include the plan's ID, because a later plan may have failed before it changed any node.
@@ -315,6 +316,16 @@ fn last_update_lines(update: &NewestUpdate, waits: &[Wait], is_idle: bool) -> Ve
         ));
     }
     lines
+}
+
+/// Reports the quarantine of the update's release, unless a wait already offers to lift it.
+pub(crate) fn quarantine_notice(update: &NewestUpdate, waits: &[Wait]) -> Vec<String> {
+    let command = format!(" release unquarantine {} ", update.to);
+    let mut remedies = waits.iter().flat_map(|wait| &wait.help);
+    if remedies.any(|help| help.command.contains(&command)) {
+        return Vec::new();
+    }
+    let_in(update)
 }
 
 /// Returns the command that lifts the quarantine, if the update's release is quarantined.
@@ -332,6 +343,7 @@ pub fn let_in(update: &NewestUpdate) -> Vec<String> {
 
 /// Renders the output of `explain` for the whole cluster.
 pub fn reasons(summary: &Summary) -> Vec<String> {
+    let summary = &Repeats::default().shorten_summary(summary);
     let mut lines = wrapped(&headline(summary), WIDTH, "    ");
     let is_idle = summary.waits.is_empty() && summary.verdict == Verdict::Ok;
     if is_idle {
@@ -372,7 +384,8 @@ fn rollback_reason(summary: &Summary) -> Vec<String> {
 fn explain_plan(response: &Explanation) -> Vec<String> {
     let status = output::cell(&response.status);
     let is_listed = |why: &&String| response.waits.iter().any(|wait| wait.detail.contains(*why));
-    let why = response.detail.as_ref().filter(|why| !is_listed(why));
+    let why = response.detail.as_deref().map(explain_code);
+    let why = why.as_ref().filter(|why| !is_listed(why));
     let why = why.map(|why| format!(": {why}"));
     let heading = format!("{} is {status}{}", response.plan, why.unwrap_or_default());
     let mut lines = wrapped(&heading, WIDTH, "    ");

@@ -11,6 +11,7 @@ use crate::base::duration::Millis;
 use crate::base::failure::Class;
 use crate::base::version::Cluster;
 use crate::decision::attention::explain;
+use crate::decision::rollout::host_working_wait;
 use crate::decision::wait_reasons::{Wait, WaitKind, plan_detail};
 use crate::fleet::view::{Liveness, Sample};
 use crate::plans::plan::{Direction, Status};
@@ -228,6 +229,7 @@ fn new_leader_reports_no_unreachable_hosts() {
     let mut fixture = Fixture::with_nodes(3);
     fixture.plan().status = Status::Completed;
     *fixture.host(2) = Default::default();
+    fixture.node(2).sequence = 1;
     assert_eq!(explain_waits(&fixture), []);
     fixture.host(2).unreachable_for = Millis(10_000);
     assert_eq!(
@@ -461,5 +463,51 @@ fn rehearsal_is_not_called_a_download() {
     assert_eq!(
         single_wait(&fixture).detail,
         "n2 is rehearsing on a copy of the data"
+    );
+}
+
+#[test]
+fn joined_node_has_time_to_start_its_daemon() {
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.plan().status = Status::Completed;
+    *fixture.host(2) = Default::default();
+    fixture.host(2).unreachable_for = Millis(10_000);
+    assert_eq!(explain_waits(&fixture), []);
+    fixture.host(2).unreachable_for = Millis(31_000);
+    assert!(single_wait(&fixture).detail.starts_with("n2 has joined"));
+    assert!(needs_operator(&fixture));
+}
+
+#[test]
+fn paused_plan_without_versions_has_complete_advice() {
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.plan().pause(false).unwrap();
+    fixture.plan().detail = Some("data_lost (n2)".to_owned());
+    for number in 1..=3 {
+        fixture.progress(number).rollback_target = None;
+    }
+    let wait = single_wait(&fixture);
+    assert!(wait.detail.ends_with("a loss of data was reported on n2"));
+    assert_eq!(wait.help[1].when, "to roll back to the previous version");
+    let plan = fixture.plan();
+    (plan.kind, plan.release) = (Kind::Drain, None);
+    assert_eq!(single_wait(&fixture).help[0].when, "to continue it");
+}
+
+#[test]
+fn delayed_rollback_names_the_earlier_step_and_the_health_error() {
+    let mut fixture = in_step(Step::Restarting);
+    fixture.begin_rollback();
+    fixture.progress(2).status = progress::Status::RollingBack { step: None };
+    fixture.node(2).generation.number += 1;
+    fixture.set_unhealthy(2, 20_000);
+    set_health_error(&mut fixture, 2, "timed out");
+    if let Liveness::Recent { sample, .. } = &mut fixture.host(2).liveness {
+        std::sync::Arc::make_mut(sample).step = Some(Step::Restarting);
+    }
+    let (plan, node) = (fixture.plan().clone(), fixture.node(2).clone());
+    assert_eq!(
+        host_working_wait(&fixture.state, &fixture.view, &plan, &node).detail,
+        "n2 is waiting to roll back, because it is still restarting; its health check fails: timed out"
     );
 }

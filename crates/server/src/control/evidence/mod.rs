@@ -49,6 +49,8 @@ struct TermSamples {
     term: u64,
     since: Instant,
     hosts: BTreeMap<NodeName, HostRecord>,
+    /// When this leader first saw each member that had not committed a report.
+    joined: BTreeMap<MemberId, Instant>,
     /// Each member's last reported wall clock, and when the report arrived.
     clocks: BTreeMap<MemberId, (Instant, u64)>,
 }
@@ -270,20 +272,29 @@ fn samples_for_term(
         term,
         since: now,
         hosts: BTreeMap::new(),
+        joined: BTreeMap::new(),
         clocks: BTreeMap::new(),
     })
 }
 
 impl TermSamples {
     /// Overwrites `hosts` with the current status of exactly the nodes in `state`.
-    fn update_hosts(&self, hosts: &mut BTreeMap<NodeName, Host>, state: &State, now: Instant) {
+    fn update_hosts(&mut self, hosts: &mut BTreeMap<NodeName, Host>, state: &State, now: Instant) {
         if !hosts.keys().eq(state.nodes.keys()) {
             let names = state.nodes.keys().cloned();
             *hosts = names.map(|name| (name, Host::default())).collect();
         }
         let mut find_record = sorted_lookup(&self.hosts);
-        for (name, host) in hosts {
+        for ((name, host), node) in hosts.iter_mut().zip(state.nodes.values()) {
             *host = self.host(find_record(name), take(&mut host.liveness), now);
+            // The time before a host joined does not count, nor does an earlier host with its name.
+            if node.sequence == 0 {
+                let joined = *self.joined.entry(node.member).or_insert(now);
+                let member_for = Millis(millis(now.saturating_duration_since(joined)));
+                if host.fresh_sample().is_none() && member_for < host.unreachable_for {
+                    (host.liveness, host.unreachable_for) = (Liveness::Unknown, member_for);
+                }
+            }
         }
     }
 
@@ -433,6 +444,27 @@ mod tests {
         assert_eq!(health_at(3, 2), Some(true));
         evidence.record_sample_at(3, first.clone(), sample(false), None, start);
         assert_eq!([health_at(3, 3), health_at(4, 4)], [Some(false), None]);
+    }
+
+    #[test]
+    fn new_member_is_unreachable_only_since_it_joined() {
+        use aegis_updates_core::state_machine::test_log::{TestCluster, name};
+        let (evidence, start) = (SampleStore::default(), Instant::now());
+        let mut cluster = TestCluster::with_nodes(3);
+        cluster.node(1).sequence = 1;
+        // This sample is from a removed host with the same name.
+        evidence.record_sample_at(3, name(2), sample(true), None, start);
+        let mut hosts = BTreeMap::new();
+        for at in [60, 65].map(|seconds| start + Duration::from_secs(seconds)) {
+            samples_for_term(&mut evidence.lock(), 3, at).update_hosts(
+                &mut hosts,
+                &cluster.state,
+                at,
+            );
+        }
+        let times: Vec<_> = hosts.values().map(|host| host.unreachable_for).collect();
+        assert_eq!(times, [65, 5, 5].map(Millis::seconds));
+        assert_eq!(hosts[&name(2)].liveness, Liveness::Unknown);
     }
 
     #[test]

@@ -1,0 +1,162 @@
+//! The report that is printed when a plan ends or stops for an operator.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_api::plan::{NodeStatus, Plan, PlanStatus};
+use aegis_updates_api::summary::{Summary, Verdict};
+use aegis_updates_core::base::duration::format_duration;
+use aegis_updates_core::base::failure::Class;
+use aegis_updates_core::decision::wait_reasons::ROLLBACK_FAILED;
+use aegis_updates_core::journal::messages::explain_code;
+use aegis_updates_core::plans::spec::{Binary, Kind};
+
+use crate::commands::{drain, status};
+
+/// Renders the final report of a plan: its outcome, how long nodes were out of rotation, and how to
+/// roll it back.
+pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
+    let id = plan.id;
+    if plan.is_drained() {
+        return drain::drained_report(plan);
+    }
+    let took = plan
+        .took_ms
+        .map_or_else(String::new, |ms| format!(" after {}", format_duration(ms)));
+    let detail = plan.detail.as_deref().map(explain_code);
+    let why = detail.as_ref().map(|why| format!(": {why}"));
+    let why = why.unwrap_or_default();
+    let is_done = matches!(plan.status, PlanStatus::Completed | PlanStatus::RolledBack);
+    let outcome_text = match plan.status {
+        PlanStatus::Completed if plan.kind == Kind::Drain => {
+            format!("Done{took}: {} back in rotation.", format_nodes(plan))
+        }
+        PlanStatus::Completed => {
+            let version = join_versions(plan.nodes.iter().flat_map(|node| &node.target));
+            format!("Done{took}: {} on {version}.", format_nodes(plan))
+        }
+        PlanStatus::RolledBack => describe_rollback(plan, &took) + &why,
+        PlanStatus::Failed => format!("{id} failed{took}{why}"),
+        PlanStatus::Cancelled => format!("{id} was cancelled{took}{why}"),
+        // The status screen that is appended below already shows the reason.
+        PlanStatus::Paused
+            if summary
+                .zip(detail.as_ref())
+                .is_some_and(|(summary, why)| summary.headline.contains(why)) =>
+        {
+            format!("{id} is paused.")
+        }
+        PlanStatus::Paused => format!("{id} is paused{why}"),
+        status => format!("{id} is {status:?}{why}"),
+    };
+    let mut repeats = status::Repeats::default();
+    let mut lines = status::wrapped(&repeats.shorten(&outcome_text), status::WIDTH, "    ");
+    // A drain's findings describe a reboot, and are stale once the drain has ended.
+    if plan.kind != Kind::Drain {
+        lines.extend(crate::options::data_policy::notes(plan));
+    }
+    let cost = &plan.cost;
+    // Report the time out of rotation only after the plan has ended. Until then, the figures omit a
+    // node that is still out of rotation.
+    if cost.max_out_of_rotation > 0 && plan.ended_at.is_some() {
+        let max_nodes = cost.max_out_of_rotation;
+        let longest = format_duration(cost.longest_out_of_rotation_ms);
+        lines.push(format!(
+            "Out of rotation: at most {max_nodes} at a time, for up to {longest}."
+        ));
+    }
+    let can_be_undone = plan.kind == Kind::Update && plan.point_of_no_return.is_none();
+    if plan.status == PlanStatus::Completed && can_be_undone && cost.max_out_of_rotation > 0 {
+        let flags = crate::options::data_policy::rollback_flags(plan);
+        lines.push(format!("To roll back:  aegis-updates rollback {id}{flags}"));
+    }
+    if let Some(summary) = summary {
+        if let Some(update) = summary.newest_update.as_ref().filter(|it| it.plan == id) {
+            lines.extend(status::quarantine_notice(update, &summary.waits));
+        }
+        if !is_done || summary.verdict != Verdict::Ok {
+            let rest = repeats.shorten_summary(&without_outcome(summary, plan));
+            lines.push(String::new());
+            lines.extend(status::screen(&rest, false));
+        }
+    }
+    status::keep_first_log(lines)
+}
+
+/// Describes a plan that ended as `RolledBack`. The versions come from the plan, because a database
+/// that is down reports none.
+fn describe_rollback(plan: &Plan, took: &str) -> String {
+    let id = plan.id;
+    let restored = || {
+        plan.nodes
+            .iter()
+            .filter(|it| it.status == NodeStatus::RolledBack)
+    };
+    let versions = join_versions(restored().flat_map(|node| &node.rollback_target));
+    let target = match plan.kind {
+        Kind::Restart => "the previous settings",
+        _ if versions.is_empty() => "the previous version",
+        _ => &versions,
+    };
+    // A node that fails before its restart also ends as `RolledBack`.
+    let may_precede_restart = matches!(
+        plan.turned_for,
+        Some(
+            Class::StagingFailed
+                | Class::DrainFailed
+                | Class::FlushFailed
+                | Class::ApplyFailed
+                | Class::DiskFull
+        )
+    );
+    match restored().collect::<Vec<_>>()[..] {
+        [] => {
+            format!("{id} stopped{took}, leaving every node unchanged")
+        }
+        [node] if may_precede_restart => {
+            format!("{id} stopped{took}, leaving {} on {target}", node.node)
+        }
+        _ => format!("Rolled back to {target}{took}"),
+    }
+}
+
+fn join_versions<'a>(binaries: impl Iterator<Item = &'a Binary>) -> String {
+    let versions: BTreeSet<&str> = binaries.map(|binary| binary.version.as_str()).collect();
+    Vec::from_iter(versions).join(" and ")
+}
+
+/// Returns the summary without the parts that repeat why `plan` failed, or its quarantine.
+fn without_outcome(summary: &Summary, plan: &Plan) -> Summary {
+    let mut rest = summary.clone();
+    rest.not_begun = rest.not_begun.filter(|attempt| attempt.plan != plan.id);
+    if summary.verdict == Verdict::Attention && plan.detail.is_some() {
+        rest.newest_update = rest.newest_update.filter(|update| update.plan != plan.id);
+    }
+    if let Some(update) = &mut rest.newest_update {
+        update.in_quarantine &= update.plan != plan.id;
+    }
+    for wait in rest
+        .waits
+        .iter_mut()
+        .filter(|wait| wait.code == ROLLBACK_FAILED)
+    {
+        if let Some((what, why)) = wait.detail.split_once(": ")
+            && plan
+                .detail
+                .as_ref()
+                .is_some_and(|detail| detail.contains(why))
+        {
+            let length = what.len();
+            wait.detail.truncate(length);
+        }
+    }
+    rest
+}
+
+/// Lists the plan's nodes by name, or returns their count if there are more than five.
+fn format_nodes(plan: &Plan) -> String {
+    let names: Vec<&str> = plan.nodes.iter().map(|node| node.node.as_str()).collect();
+    match names.len() {
+        ..=5 => names.join(", "),
+        count => format!("{count} nodes"),
+    }
+}
