@@ -151,7 +151,7 @@ fn host_setups_single_node_with_a_login() {
     let host = Host::boot();
     host.copy(&prebuilt_server(OLD).path, "/opt/aegis/aegis-server");
     host.copy(&prebuilt_server(NEW).path, &format!("/releases/{NEW}"));
-    Layout { host }.run(&format!(
+    Layout::on(host).run(&format!(
         r#"unit aegis User=aegis Restart=always "ExecStart=/opt/aegis/aegis-server $ARGS" \
             'Environment=AEGIS_ADMIN_USERNAME=admin AEGIS_ADMIN_PASSWORD=Correct-Horse-42'
         within 60 serves {OLD}

@@ -9,6 +9,7 @@ mod text;
 
 use std::collections::BTreeSet;
 use std::fs::File;
+use std::os::unix::fs::OpenOptionsExt as _;
 
 use aegis_updates_api::summary::Verdict;
 use aegis_updates_cli::commands::status;
@@ -81,7 +82,11 @@ fn lock() -> Result<File, String> {
     if !rustix::process::geteuid().is_root() {
         return Err("`--set-up` needs root. Run `sudo aegis-updates adopt --set-up`".to_owned());
     }
-    let file = File::create(LOCK_PATH)
+    let file = File::options()
+        .create(true)
+        .append(true)
+        .mode(0o600)
+        .open(LOCK_PATH)
         .map_err(|error| format!("failed to create {LOCK_PATH}: {error}"))?;
     file.try_lock()
         .map_err(|_| "another `aegis-updates adopt --set-up` is running")?;

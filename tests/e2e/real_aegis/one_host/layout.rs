@@ -16,7 +16,8 @@ PORTS='7001 9090 9091'
 all_serve() { for port in $PORTS; do within 60 serves "$1" $port; done; }
 pid_of() { ss -Hltnp "sport = $1" | grep -oP 'pid=\K\d+' | head -n 1; }
 exits_with() { local status=0; "${@:2}" || status=$?; [ $status = $1 ]; }
-in_terminal() { echo "\$ $1"; yes | head -n "$2" | script -qec "stty cols 100; $1" /dev/null | tr -d '\r'; return "${PIPESTATUS[2]}"; }
+final_screen() { perl -0pe 's/\r//g; s/\e\[\?7l.*?\e\[\?7h\n//gs; s/\e\[[\d;]*[AJm]//g'; }
+in_terminal() { echo "\$ $1"; yes | head -n "$2" | script -qec "stty cols 100; $1" /dev/null | final_screen; return "${PIPESTATUS[2]}"; }
 "#;
 
 const ARGUMENTS: &str = r#"
@@ -80,16 +81,22 @@ impl Layout {
                 PM2
             }
         };
-        let (layout, in_memory) = (Self { host }, in_memory.unwrap_or_default());
+        let (layout, in_memory) = (Self::on(host), in_memory.unwrap_or_default());
         layout.run(&format!(
             "in_memory={in_memory}{ARGUMENTS}{start}all_serve {OLD}"
         ));
         layout
     }
 
+    /// Installs only the shell definitions.
+    pub fn on(host: Host) -> Self {
+        host.run(&format!("cat > /opt/layout.sh << 'END'{PRELUDE}END"));
+        Self { host }
+    }
+
     /// Like `Host::run`. `in_terminal COMMAND N` runs a command in a terminal and confirms N prompts.
     pub fn run(&self, script: &str) -> String {
-        block_in_place(|| self.host.run(&format!("{PRELUDE}{script}")))
+        block_in_place(|| self.host.run(&format!(". /opt/layout.sh; {script}")))
     }
 }
 
