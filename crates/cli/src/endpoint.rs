@@ -1,7 +1,7 @@
 //! Chooses the daemons to contact and the token to send, and builds the API client.
 //!
 //! Flags and environment variables take precedence over the context, a named set of connection
-//! settings in `cli.toml`. The default endpoint is this host's control socket. Secrets come from
+//! settings in `cli.toml`. The default endpoints are this host's control sockets. Secrets come from
 //! files or the environment, never from flags.
 
 use std::collections::BTreeMap;
@@ -15,8 +15,8 @@ use serde::Deserialize;
 use super::Session;
 use super::args::Globals;
 use super::exit::Failure;
+use super::local_daemons::{self, Target};
 
-const CONTROL_SOCKET: &str = "/run/aegis-updates/control.sock";
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The contents of `~/.config/aegis-updates/cli.toml`.
@@ -38,7 +38,7 @@ pub(crate) struct Context {
 }
 
 /// Validates the global flags and builds the API client. Does not contact a daemon.
-pub(crate) fn build_session(globals: Globals) -> Result<Session, Failure> {
+pub(crate) fn build_session(globals: Globals, target: Target) -> Result<Session, Failure> {
     if globals
         .reason
         .as_ref()
@@ -60,9 +60,11 @@ pub(crate) fn build_session(globals: Globals) -> Result<Session, Failure> {
         .map(|text| endpoint(text))
         .collect::<Result<Vec<_>, _>>()?;
     if endpoints.is_empty() {
-        let from_env = std::env::var_os("AEGIS_UPDATES_CONTROL_SOCKET");
-        let path = from_env.map_or_else(|| PathBuf::from(CONTROL_SOCKET), PathBuf::from);
-        endpoints.push(Endpoint::ControlSocket(path));
+        let sockets = match std::env::var_os("AEGIS_UPDATES_CONTROL_SOCKET") {
+            Some(path) => vec![PathBuf::from(path)],
+            None => local_daemons::find_sockets(target).map_err(Failure::usage)?,
+        };
+        endpoints.extend(sockets.into_iter().map(Endpoint::ControlSocket));
     }
     let ca_file = globals.ca_file.as_ref().or(context.ca_file.as_ref());
     let ca_pem = ca_file.map(read_file).transpose()?;

@@ -23,6 +23,7 @@ mod options;
 
 mod endpoint;
 pub mod help;
+mod local_daemons;
 pub mod output;
 
 use aegis_updates_api::client::Client;
@@ -30,6 +31,7 @@ pub use args::{Cli, ConfigVerb, Format, Globals, ServeArgs, Verb};
 pub use endpoint::read_secret;
 pub use exit::Exit;
 use exit::Failure;
+pub use local_daemons::suggest_configs;
 
 pub use self::commands::cluster::{ClusterVerb, Verbs as ClusterVerbs};
 pub use self::commands::node::{NodeVerb, Verbs as NodeVerbs};
@@ -37,7 +39,7 @@ use self::commands::{
     admin, cache, cluster, journal, node, overview, plan, policy, release, roll, scope, snapshot,
     token,
 };
-pub use self::output::confirm::typed;
+pub use self::output::confirm::{ask, typed};
 use self::output::term;
 
 /// The error of a host command in a binary that was built without the `daemon` feature.
@@ -66,7 +68,7 @@ pub async fn run(globals: Globals, verb: Verb) -> Exit {
             written.map_err(|error| Failure::usage(format!("{}: {error}", directory.display())))
         }
         Verb::Context(verb) => commands::context::run(&globals, verb).map(|()| Exit::Reached),
-        verb => match endpoint::build_session(globals) {
+        verb => match endpoint::build_session(globals, local_daemons::Target::of(&verb)) {
             Ok(session) => dispatch(&session, verb).await,
             Err(failure) => Err(failure),
         },
