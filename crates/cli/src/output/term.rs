@@ -106,16 +106,26 @@ pub fn error(message: impl std::fmt::Display) {
     tell(&format!("error: {message}"));
 }
 
-/// Wraps text to `WIDTH`. Commands stay on one line so that they can be copied: a line that starts
-/// with `aegis-updates` and text in backticks are never split.
+/// Wraps the prose in a message to `WIDTH`.
+///
+/// Any other line may be a command or part of a file, whose meaning a line break would change when
+/// it is pasted. The terminal folds such a line without adding one.
 fn wrap_message(text: &str) -> String {
-    let wrap_line = |line: &str| {
-        if line.trim_start().starts_with("aegis-updates ") {
-            return line.to_owned();
-        }
-        wrapped(line, WIDTH, "    ").join("\n")
-    };
-    text.lines().map(wrap_line).collect::<Vec<_>>().join("\n")
+    let lines = text.lines().flat_map(|line| {
+        let width = if is_prose(line) { WIDTH } else { usize::MAX };
+        wrapped(line, width, "    ")
+    });
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// Returns whether a line starts with a label such as `error:`, a list marker or a capitalized word.
+fn is_prose(line: &str) -> bool {
+    let first = line.split_whitespace().next().unwrap_or_default();
+    let word = first.trim_end_matches([',', '.', ':']);
+    let is_capitalized =
+        word.starts_with(char::is_uppercase) && word.chars().all(char::is_alphabetic);
+    let is_list_marker = first == "-" || word.parse::<u8>().is_ok();
+    is_capitalized || is_list_marker || matches!(first, "error:" | "warning:" | "help:" | "note:")
 }
 
 /// Erases the last `lines` lines that were printed to stderr, which must be a terminal.
@@ -140,8 +150,35 @@ mod tests {
 
     #[test]
     fn wrapping_keeps_commands_on_one_line() {
-        let (words, command) = ("word ".repeat(18), "`aegis-updates plan cancel p-1`");
+        let (words, command) = ("Word ".repeat(18), "`aegis-updates plan cancel p-1`");
         let expected = format!("{}\n    {command} ends it", words.trim_end());
         assert_eq!(wrap_message(&format!("{words}{command} ends it")), expected);
+    }
+
+    #[test]
+    fn commands_and_file_excerpts_are_not_wrapped() {
+        for start in [
+            "pm2 delete db &&",
+            "  sudo -u aegis",
+            "(umask 077;",
+            "PM2_HOME=/srv pm2",
+            "ExecStart=/opt/db",
+            "  args:",
+            "# Port",
+        ] {
+            let text = format!("Run:\n{start}{}", " --flag value".repeat(20));
+            assert_eq!(wrap_message(&text), text);
+        }
+    }
+
+    #[test]
+    fn stray_backtick_does_not_split_a_command() {
+        let command = format!("`pm2 start{}`", " --flag value".repeat(20));
+        for text in [
+            format!("error: it`s down; run {command}"),
+            format!("error: run {command}, it`s down"),
+        ] {
+            assert!(wrap_message(&text).contains(&command), "{text}");
+        }
     }
 }

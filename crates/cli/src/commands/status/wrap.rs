@@ -33,9 +33,18 @@ pub(crate) fn keep_first_log(mut lines: Vec<String>) -> Vec<String> {
 fn wrap_words(text: &str, width: usize, indent: &str) -> Vec<String> {
     let mut lines = vec![String::new()];
     let mut length = 0;
-    let (mut is_quoted, has_pairs) = (false, text.matches('`').count().is_multiple_of(2));
+    let mut backticks_left = text.matches('`').count();
+    let (mut is_quoted, has_pairs) = (false, backticks_left.is_multiple_of(2));
     let words = text.split(|character| {
-        is_quoted ^= has_pairs && character == '`';
+        if character == '`' {
+            backticks_left -= 1;
+            // With a stray backtick, anything between the first and the last may be a command.
+            is_quoted = if has_pairs {
+                !is_quoted
+            } else {
+                backticks_left > 0
+            };
+        }
         character == ' ' && !is_quoted
     });
     for (number, word) in words.enumerate() {
