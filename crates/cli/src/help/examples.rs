@@ -18,6 +18,7 @@ const EXAMPLES: &[&str] = &[
     "restart --nodes db2",
     "restart --nodes db2 --restore-copy c-3 --accept-loss documents",
     "version",
+    "adopt --set-up",
     "adopt",
     "adopt --port 9091 --name db1",
     "doctor",
@@ -57,7 +58,7 @@ const EXAMPLES: &[&str] = &[
     "journal list --plan p-3",
     "journal export > journal.jsonl",
     "journal verify journal.jsonl",
-    "cluster init > admin.token",
+    "cluster init --save-token admin.token",
     "cluster join-token > join.token",
     "cluster join --join-token-file join.token",
     "cluster members",
@@ -84,7 +85,10 @@ pub(crate) fn for_command(path: &str) -> Vec<&'static str> {
 
 /// Returns an example as a shell command. One that saves a token creates a private file.
 pub(super) fn command_line(example: &str) -> String {
-    if example.contains(" > ") && example.ends_with(".token") {
+    if example.starts_with("token create ") {
+        // Repeating this command fails, so `set -C` keeps the shell from emptying the file first.
+        format!("(umask 077; set -C; aegis-updates {example})")
+    } else if example.contains(" > ") && example.ends_with(".token") {
         format!("(umask 077; aegis-updates {example})")
     } else {
         format!("aegis-updates {example}")
