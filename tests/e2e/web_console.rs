@@ -1,9 +1,9 @@
 //! Tests the web page's console views in a real browser, against three real daemons: the history,
-//! node details, failures, and starting a roll from its preview.
+//! node details, failures, uploads, and starting a roll from its preview.
 
 use std::time::Duration;
 
-use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::support::browser::Browser;
 use aegis_updates_testbed::support::wait::wait_until;
@@ -95,6 +95,83 @@ async fn console_shows_history_and_starts_a_previewed_roll() {
     follow_link(&browser, "#node/n1", "Raft role").await;
     let details = read_text(&browser, "#detail").await;
     assert!(!details.contains("Last log lines"), "{details}");
+}
+
+/// Returns the sizes at which the page's SHA-256 differs from the browser's. They cover each
+/// padding length and the boundary between two chunks.
+const FIND_WRONG_DIGESTS: &str = "import('/sha256.js').then(async ({ sha256 }) => {
+    const wrong = [];
+    for (const size of [...Array(130).keys(), 2 ** 20 - 9, 2 ** 20 - 1, 2 ** 20, 2 ** 20 + 1]) {
+        const bytes = new Uint8Array(size).map((_, index) => index * 37 % 251);
+        const digest = new Uint8Array(await crypto.subtle.digest('SHA-256', bytes));
+        const expected = Array.from(digest, (byte) => byte.toString(16).padStart(2, '0')).join('');
+        if (await sha256(new Blob([bytes])) !== expected) wrong.push(size);
+    }
+    return wrong;
+})";
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs chromedriver and chromium: cargo xtask test --real"]
+async fn console_uploads_a_release_and_rolls_it() {
+    let browser = Browser::start().await;
+    let cluster = stage::cluster().await;
+    stage::observe(&cluster).await;
+    let token = create_token(&cluster, "alice", &["--role", "operator"]).await;
+    let (binary, archive) = (
+        cluster.directory().join("server"),
+        cluster.directory().join("server.tar.gz"),
+    );
+    let recipe = Recipe::healthy("1.1.0");
+    let release = recipe
+        .build(&cluster.tools.reference_node, &binary)
+        .await
+        .unwrap();
+    let mut tar = tokio::process::Command::new("tar");
+    tar.args(["czf", "server.tar.gz", "server"])
+        .current_dir(cluster.directory());
+    assert!(tar.status().await.unwrap().success());
+
+    browser
+        .sign_in(&cluster.hosts[0].ports.api.address(), &token)
+        .await;
+    browser.wait_for_text("New roll").await;
+    assert_eq!(browser.evaluate(FIND_WRONG_DIGESTS).await.to_string(), "[]");
+    follow_link(&browser, "#roll", "Upload a binary").await;
+    browser.type_into("roll-version", "1.1.0").await;
+    browser
+        .type_into("roll-file", binary.to_str().unwrap())
+        .await;
+    // The cluster does not allow uploads yet.
+    browser.click("Preview").await;
+    browser.wait_for_text("--url-allow").await;
+
+    stage::run_cli_ok(
+        &cluster,
+        "n1",
+        &["cluster", "set", "--url-allow", "upload://"],
+    )
+    .await;
+    browser.click("Preview").await;
+    browser.wait_for_text(&release.sha256).await;
+    browser
+        .type_into("roll-file", archive.to_str().unwrap())
+        .await;
+    browser.click("Preview").await;
+    browser.wait_for_text("Archive SHA-256").await;
+    browser.screenshot("upload").await;
+    browser.click("Start roll to 1.1.0").await;
+    browser.wait_for_text("UPDATING").await;
+    wait_until(
+        stage::WAIT_TIMEOUT,
+        "a host installs the upload",
+        async || {
+            cluster.hosts.iter().any(|host| {
+                Release::from_file("", &host.install_path())
+                    .is_ok_and(|it| it.sha256 == release.sha256)
+            })
+        },
+    )
+    .await;
 }
 
 /// Adds data findings to the plans that the page reads: one on every node, and one only on n2.

@@ -67,7 +67,15 @@ impl TestServer {
 #[tokio::test]
 async fn static_files_are_public_with_strict_csp() {
     let server = TestServer::new();
-    for path in ["/", "/page.css", "/page.js", "/console.js", "/roll.js"] {
+    for path in [
+        "/",
+        "/page.css",
+        "/page.js",
+        "/console.js",
+        "/roll.js",
+        "/upload.js",
+        "/sha256.js",
+    ] {
         let request = Request::get(path).body(Body::empty()).unwrap();
         let response = router(&server.api).oneshot(request).await.unwrap();
         let policy = &response.headers()[header::CONTENT_SECURITY_POLICY];
@@ -79,6 +87,7 @@ async fn static_files_are_public_with_strict_csp() {
         include_str!("../../../crates/server/src/dashboard/page.js"),
         include_str!("../../../crates/server/src/dashboard/console.js"),
         include_str!("../../../crates/server/src/dashboard/roll.js"),
+        include_str!("../../../crates/server/src/dashboard/upload.js"),
     ] {
         assert!(!script.contains("innerHTML"));
     }

@@ -14,7 +14,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; c
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// The path, content type and contents of each file.
-const FILES: [(&str, &str, &str); 5] = [
+const FILES: [(&str, &str, &str); 7] = [
     ("/", "text/html; charset=utf-8", include_str!("page.html")),
     (
         "/page.css",
@@ -35,6 +35,16 @@ const FILES: [(&str, &str, &str); 5] = [
         "/roll.js",
         "text/javascript; charset=utf-8",
         include_str!("roll.js"),
+    ),
+    (
+        "/upload.js",
+        "text/javascript; charset=utf-8",
+        include_str!("upload.js"),
+    ),
+    (
+        "/sha256.js",
+        "text/javascript; charset=utf-8",
+        include_str!("sha256.js"),
     ),
 ];
 

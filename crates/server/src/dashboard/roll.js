@@ -2,9 +2,10 @@
 
 import { FAILURE_POLICIES, definitionList, strategyEntries } from "./console.js";
 import { $, addView, ask, capital, complain, element, fill, line, told as formatDuration, withCode } from "./page.js";
+import { uploadRelease } from "./upload.js";
 
 /**
- * @typedef {{version: string, binary_url?: string, sha256?: string, strategy: object}} PlanRequest
+ * @typedef {{version: string, binary_url?: string, sha256?: string, archive_sha256?: string, strategy: object}} PlanRequest
  * @typedef {{node: string, leads: boolean, running: ?string, already_there: boolean, artifact_error: ?string}} PreviewNode
  * @typedef {{waves: PreviewNode[][], version: ?string, binary_url: ?string, binary_path: ?string, sha256: ?string,
  *   archive_sha256: ?string, selected_by: ?string, takes_ms: number, cautions: string[], blocked: {detail: string}[],
@@ -16,13 +17,14 @@ import { $, addView, ask, capital, complain, element, fill, line, told as format
  * @type {?{request: PlanRequest, preview: Preview}}
  */
 let startable = null;
-/** Incremented when a preview is discarded, so that a late response for earlier input is ignored. */
-let generation = 0;
+/** Aborted when a preview is discarded, so that its upload stops and a late response is ignored. */
+let pending = new AbortController();
 /** Whether the release suggestions were loaded since the form was opened. */
 let hasSuggestions = false;
 
 function discardPreview() {
-  generation++;
+  pending.abort();
+  pending = new AbortController();
   startable = null;
   $("preview").replaceChildren();
   $("roll-start").hidden = true;
@@ -93,16 +95,21 @@ function showPreview(request, preview) {
 
 async function previewRoll() {
   discardPreview();
-  const requestGeneration = generation;
+  const { signal } = pending;
   const valueOf = (/** @type {string} */ id) => $(id).value.trim() || undefined;
   const strategy = { canary: Number($("roll-canary").value), on_node_failure: $("roll-failure").value };
   const request = { version: valueOf("roll-version"), binary_url: valueOf("roll-url"), sha256: valueOf("roll-sha256"), strategy };
-  $("preview").append(line("Checking the release and the nodes…", "faint"));
+  const [file] = $("roll-file").files;
+  const showProgress = (/** @type {string} */ text) => {
+    if (!signal.aborted) fill($("preview"), [line(text, "faint")]);
+  };
   try {
+    if (file) Object.assign(request, await uploadRelease(file, signal, showProgress));
+    showProgress("Checking the release and the nodes…");
     const preview = await ask("POST", "/plans/preview", { body: request });
-    if (generation === requestGeneration) showPreview(request, preview);
+    if (!signal.aborted) showPreview(request, preview);
   } catch (error) {
-    if (generation !== requestGeneration) return;
+    if (signal.aborted) return;
     discardPreview();
     complain($("roll-error"), error);
   }
@@ -174,6 +181,11 @@ for (const [id, submit] of [["roll-form", previewRoll], ["roll-start", startRoll
 }
 $("roll-failure").append(...Object.entries(FAILURE_POLICIES).map(([value, label]) => element("option", { value }, label)));
 $("roll-form").addEventListener("input", discardPreview);
+// A release has one source, so entering one clears the other.
+for (const id of ["roll-url", "roll-sha256"]) {
+  $(id).addEventListener("input", () => { $("roll-file").value = ""; });
+  $("roll-file").addEventListener("input", () => { $(id).value = ""; });
+}
 $("sign-in").addEventListener("submit", resetForm);
 window.addEventListener("hashchange", resetForm);
 addView(loadSuggestions);

@@ -114,7 +114,8 @@ impl Browser {
         self.with_element(&xpath, "click", json!({})).await;
     }
 
-    async fn type_into(&self, field: &str, text: &str) {
+    /// Types into the field with this ID. For a file field, `text` is the path to select.
+    pub async fn type_into(&self, field: &str, text: &str) {
         let xpath = format!("//*[@id='{field}']");
         self.with_element(&xpath, "value", json!({ "text": text }))
             .await;
