@@ -10,7 +10,7 @@ use aegis_updates_testbed::ports::Port;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_for;
 
-const SHIPPED: &str = include_str!("../../../deploy/haproxy/haproxy.cfg");
+pub(super) const SHIPPED: &str = include_str!("../../../deploy/haproxy/haproxy.cfg");
 
 pub struct ShippedHaproxy {
     pub port: Port,
@@ -34,6 +34,8 @@ impl ShippedHaproxy {
         let port = Port::lease().unwrap();
         let (shipped, _) = SHIPPED.split_once("    server ").unwrap();
         let mut text = shipped.replace(":8080", &port.address());
+        // All test clients have one address, and their requests must reach every node.
+        text = text.replace("balance source", "balance roundrobin");
         // The load generator requires this header.
         writeln!(text, "    http-response set-header {BACKEND_HEADER} %s").unwrap();
         for (index, server) in servers.iter().enumerate() {

@@ -1,5 +1,6 @@
 //! Tests that a roll waits for exactly as long as two real HAProxy instances need.
 
+mod affinity;
 pub mod haproxy;
 
 use std::time::Duration;
