@@ -7,6 +7,7 @@ const FUNCTIONS: &str = r#"
 own() { grep -hoP '^install_path = "\K[^"]+' $(grep -rlE "^address = .*:$1" /etc/aegis-updates); }
 runs_own() { [ "$(readlink /proc/$(pid_of $1)/exe)" = "$(own $1)" ]; }
 check_all() { for port in $PORTS; do runs_own $port; curl -fs localhost:$port/api/v1/kv/keys/k$port | grep -q kept; done; }
+acknowledge() { for node in $(aegis-updates status | grep -oP 'acknowledge-loss \K\w+'); do aegis-updates --yes node acknowledge-loss $node; done; }
 FAST='--soak 1s --drain-grace 0s --ready-settle 0s'
 "#;
 
@@ -22,19 +23,25 @@ fn cut_power_during_move(manager: Manager) {
         for port in $PORTS; do curl -fs localhost:$port/api/v1/kv/keys --json "{\"key\":\"k$port\",\"value\":\"kept\"}"; done
         stat -c '%i %a %Z' $SHARED > shared
         daemons=$(systemctl show --value -p MainPID 'aegis-updates@*')
-        first=$(own 7001); exec 9< $first
+        for port in $PORTS; do paths[port]=$(own $port); exec {file}< ${paths[port]}; files[port]=$file; done
+        swapped() { for port in $PORTS; do [ ${paths[port]} -ef /dev/fd/${files[port]} ] || return 0; done; return 1; }
         aegis-updates --yes roll $NEW --file /releases/$NEW $FAST > roll.log 2>&1 &
-        while [ $first -ef /dev/fd/9 ]; do kill -0 $! || { cat roll.log; exit 1; }; sleep 0.01; done
-        kill -STOP $daemons
+        until swapped; do kill -0 $! || { cat roll.log; exit 1; }; sleep 0.01; done
+        kill -STOP $daemons; echo $port > first
         systemctl disable --quiet aegis-updates@{axonml,dashboard,nexusscribe}"#);
     reboot();
     // Without the daemons, only the manager's saved configuration decides what starts.
     run(
-        r#"for port in 9090 9091; do within 60 serves $OLD $port; runs_own $port; done
-        if serves $OLD 7001; then exit 1; fi
+        r#"for port in ${PORTS/$(< first)}; do within 60 serves $OLD $port; runs_own $port; done
+        if serves $OLD $(< first); then exit 1; fi
+        # An outage of this length is a quorum loss, which rolls the plan back.
+        sleep 12
         systemctl enable --quiet --now aegis-updates@{axonml,dashboard,nexusscribe}
-        within 120 status_has "^OK 3 nodes on $NEW" || { aegis-updates status; exit 1; }
-        check_all"#,
+        within 120 status_has "$NEW was rolled back" || { aegis-updates status; exit 1; }
+        all_serve $OLD; check_all
+        # The power cut also stopped the listeners for replicated writes.
+        acknowledge; within 30 status_has ^OK
+        aegis-updates --yes roll $NEW --file /releases/$NEW $FAST"#,
     );
     reboot();
     run(r#"all_serve $NEW; check_all; within 60 status_has ^OK"#);
