@@ -8,7 +8,7 @@ use std::path::Path;
 
 use aegis_updates_cli::output::term;
 use aegis_updates_cli::output::term::note;
-use aegis_updates_cli::{ConfigVerb, Exit};
+use aegis_updates_cli::{ConfigVerb, Exit, suggest_configs};
 use aegis_updates_server::config::Config;
 use aegis_updates_server::config::check::{check, host_is_local};
 use aegis_updates_server::config::compat::inferred_database_address;
@@ -28,15 +28,20 @@ pub fn run(subcommand: &ConfigVerb, check_host: fn(&Config) -> Vec<String>) -> E
     }
 }
 
+/// Loads the configuration without validating it. Prints the error if that fails.
+pub(crate) fn read(path: &Path) -> Result<Config, ()> {
+    load(path, std::env::vars()).map_err(|error| match suggest_configs(path).as_str() {
+        "" => term::error(error),
+        // The usual message suggests `adopt`, which has already run on this host.
+        help => term::error(format!("{} does not exist{help}", path.display())),
+    })
+}
+
 /// Loads and validates the file. With `show`, also prints it without its secrets and skips
 /// `check_host`.
 fn check_file(path: &Path, show: bool, check_host: fn(&Config) -> Vec<String>) -> Exit {
-    let mut config = match load(path, std::env::vars()) {
-        Ok(config) => config,
-        Err(error) => {
-            term::error(error);
-            return Exit::Configuration;
-        }
+    let Ok(mut config) = read(path) else {
+        return Exit::Configuration;
     };
     let mut problems: Vec<_> = check(&config).iter().map(ToString::to_string).collect();
     if problems.is_empty() && !show {
