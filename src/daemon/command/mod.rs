@@ -41,6 +41,7 @@ pub use compat::{init, run_database};
 use tracing_subscriber::EnvFilter;
 
 use self::host_setup::{adopt, start_command};
+use crate::config::command::read;
 
 /// Runs the parsed command line and returns its exit status.
 pub async fn run(cli: Cli) -> Exit {
@@ -347,12 +348,6 @@ fn exit_for_error(error: &Error) -> Exit {
         aegis_updates_server::daemon::EXIT_STORAGE => Exit::Storage,
         _ => Exit::Internal,
     }
-}
-
-/// Loads the configuration without validating it. Prints the error if that fails.
-fn read(path: &Path) -> Result<Config, ()> {
-    load(path, std::env::vars())
-        .map_err(|error| term::error(format!("{error}{}", cli::suggest_configs(path))))
 }
 
 fn read_valid_config(path: &Path) -> Option<Config> {

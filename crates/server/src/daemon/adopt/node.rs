@@ -1,7 +1,7 @@
 //! What `adopt --set-up` needs to know about a node, and which nodes it supports. All functions
 //! block.
 
-use std::net::{ToSocketAddrs as _, UdpSocket};
+use std::net::{SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::PathBuf;
 
 use aegis_updates_host::installation::marker;
@@ -64,13 +64,23 @@ pub(super) fn check_single_host(database: &RunningDatabase) -> Result<(), String
 fn remote_peer(arguments: &[String]) -> Option<String> {
     let is_local = |peer: &str| {
         let mut addresses = peer.to_socket_addrs().into_iter().flatten();
-        addresses.any(|address| UdpSocket::bind((address.ip(), 0)).is_ok())
+        addresses.any(is_own_address)
     };
     argument(arguments, &["--peers"])?
         .split(',')
         .map(str::trim)
         .find(|peer| !peer.is_empty() && !is_local(peer))
         .map(str::to_owned)
+}
+
+/// Reads the route, which sends no packet. A bind proves nothing if `ip_nonlocal_bind` is set.
+fn is_own_address(address: SocketAddr) -> bool {
+    let any = if address.is_ipv4() { "0.0.0.0" } else { "::" };
+    let source = UdpSocket::bind((any, 0)).and_then(|socket| {
+        socket.connect(address)?;
+        socket.local_addr()
+    });
+    source.is_ok_and(|it| it.ip().is_loopback() || it.ip() == address.ip())
 }
 
 #[cfg(test)]

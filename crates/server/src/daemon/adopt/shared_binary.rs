@@ -118,11 +118,13 @@ fn instructions(database: &RunningDatabase) -> String {
             let (name, pm2) = (shell_quote(name), pm2_shell_command(home));
             lines.push(format!("# In your ecosystem file, set `script` of {name} to {copy} and `kill_timeout` to 300000"));
             lines.push("# Replace ECOSYSTEM_FILE with the path of that file".to_owned());
+            // PM2 defaults to the caller's directory, which would change a relative `--data-dir`.
+            let directory = quote(database.launch.working_dir.clone());
             // The first restart raises the timeout, so that `delete` lets the database save its
             // data. A wrong file name must fail before that.
             lines.push(format!(
                 "file=$(realpath -e ECOSYSTEM_FILE) && {pm2} restart {name} --kill-timeout 300000 && {pm2} delete {name} && \
-                 {pm2} start \"$file\" --only {name} && {pm2} save"
+                 {pm2} start \"$file\" --only {name} --cwd {directory} && {pm2} save"
             ));
         }
         _ => lines.push(format!(
