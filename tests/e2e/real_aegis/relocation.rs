@@ -7,7 +7,7 @@ const FUNCTIONS: &str = r#"
 own() { grep -hoP '^install_path = "\K[^"]+' $(grep -rlE "^address = .*:$1" /etc/aegis-updates); }
 runs_own() { [ "$(readlink /proc/$(pid_of $1)/exe)" = "$(own $1)" ]; }
 check_all() { for port in $PORTS; do runs_own $port; curl -fs localhost:$port/api/v1/kv/keys/k$port | grep -q kept; done; }
-acknowledge() { for node in $(aegis-updates status | grep -oP 'acknowledge-loss \K\w+'); do aegis-updates --yes node acknowledge-loss $node; done; }
+acknowledge() { for node in $(aegis-updates status | grep -oP 'acknowledge-loss \K\w+'); do aegis-updates --yes node acknowledge-loss $node; done; status_has ^OK; }
 FAST='--soak 1s --drain-grace 0s --ready-settle 0s'
 "#;
 
@@ -40,11 +40,11 @@ fn cut_power_during_move(manager: Manager) {
         within 120 status_has "$NEW was rolled back" || { aegis-updates status; exit 1; }
         all_serve $OLD; check_all
         # The power cut also stopped the listeners for replicated writes.
-        acknowledge; within 30 status_has ^OK
+        within 30 acknowledge
         aegis-updates --yes roll $NEW --file /releases/$NEW $FAST"#,
     );
     reboot();
-    run(r#"all_serve $NEW; check_all; within 60 status_has ^OK"#);
+    run(r#"all_serve $NEW; check_all; within 60 acknowledge"#);
 
     // An operator starts a node from the shared path, and then follows the advice.
     run(match manager {
