@@ -116,7 +116,9 @@ pub(super) fn report_changes(context: &mut StepContext) {
         Some((_, database, _)) => Some(database),
         None => context.ledger.reported.as_ref(),
     };
-    if last_reported == Some(&current) {
+    // A notice that was sent after the answer has replaced the answer's state in the log.
+    let newest = context.ledger.reported.as_ref();
+    if last_reported == Some(&current) && newest.is_none_or(|it| *it == current) {
         context.memory.differs_since_ms = None;
         return;
     }
@@ -227,6 +229,11 @@ pub(super) fn handle_report_rejection(context: &mut StepContext, sequence: u64) 
             pending.report,
             Report::Preflight { .. } | Report::Stopped | Report::Finished { .. }
         );
-        pending.sequence != sequence || (is_essential && is_awaited)
+        let is_kept = pending.sequence != sequence || (is_essential && is_awaited);
+        // As in `prune_outbox`, a notice must repeat the state in a dropped answer.
+        if !is_kept && matches!(pending.report, Report::Finished { .. }) {
+            context.ledger.reported = None;
+        }
+        is_kept
     });
 }

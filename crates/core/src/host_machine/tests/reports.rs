@@ -99,6 +99,44 @@ fn rejected_report_is_dropped_unless_awaited() {
 }
 
 #[test]
+fn change_in_a_rejected_answer_is_reported_again() {
+    let mut harness = Harness::new();
+    harness.apply_intent(stage(None));
+    harness.finish();
+    harness.unhealthy.insert(old().digest);
+    harness.run_for(3_000);
+    // The recovery is reported by repeating the answer, just as the leader withdraws the work.
+    harness.contact = false;
+    harness.unhealthy.clear();
+    harness.run_for(3_000);
+    let sequence = outbox(&harness)[0].sequence;
+    harness.send(Input::ReportRefused { sequence });
+    assert!(outbox(&harness).is_empty());
+    harness.commit_intent(Goal::Revert);
+    harness.applied.intent = None;
+    harness.send(Input::AppliedState(harness.applied.clone()));
+    harness.run_for(3_000);
+    assert!(outbox(&harness).iter().any(|it| it.database.healthy));
+}
+
+#[test]
+fn state_in_a_notice_is_corrected_after_an_answer() {
+    let mut harness = Harness::new();
+    harness.apply_intent(stage(None));
+    harness.finish();
+    harness.run_for(3_000);
+    // A daemon that has just started sends a notice before its first probe.
+    harness.contact = false;
+    harness.host.memory.probe = None;
+    let detail = "repaired a file".to_owned();
+    harness.send(Input::Repaired { detail });
+    assert_eq!(outbox(&harness)[0].database.version, None);
+    harness.run_for(3_000);
+    let last = outbox(&harness).last().expect("a report");
+    assert!(last.database.version.is_some());
+}
+
+#[test]
 fn new_generation_drops_old_reports_but_keeps_notices() {
     let mut harness = Harness::new();
     harness.contact = false;
