@@ -1,5 +1,5 @@
-//! The cluster's side of a database handover (`fleet::handover`): which nodes may lead, and what an
-//! operator is told before and after a plan.
+//! The cluster's side of a database handover (`fleet::handover`): which nodes may lead, and the
+//! warnings that an operator sees before and after a plan.
 
 use super::wait::{Wait, WaitKind};
 use crate::base::address::host_and_port;
