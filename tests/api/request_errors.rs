@@ -246,6 +246,52 @@ async fn invalid_values_map_to_expected_error_kinds() {
     rig.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn overlong_values_return_the_error_kind_of_their_field() {
+    let rig = Rig::with_nodes(1).await;
+    let long = "a".repeat(9_000);
+    let url = format!("https://ok.example/{long}");
+    let plans = [
+        (Kind::MalformedUrl, json!({ "binary_url": url })),
+        (Kind::MalformedVersion, json!({ "version": long })),
+        (Kind::MalformedSha256, json!({ "sha256": long })),
+        (Kind::MalformedName, json!({ "nodes": [long] })),
+        (
+            Kind::MalformedDuration,
+            json!({ "strategy": { "rollback_notice": long } }),
+        ),
+        (Kind::UnknownField, json!({ "x": long })),
+    ];
+    for (kind, overrides) in plans {
+        assert_error(kind, 400, &plan_request(overrides).send(&rig.api).await);
+    }
+    let others = [
+        (
+            Kind::MalformedPlanId,
+            "/execute",
+            json!({ "plan_id": long }),
+        ),
+        (
+            Kind::MalformedName,
+            "/cluster/replacements",
+            json!({ "old": long, "new": long }),
+        ),
+        (
+            Kind::MalformedBody,
+            "/roots",
+            json!({ "url": "", "root": "", "product": long }),
+        ),
+    ];
+    for (kind, path, body) in others {
+        assert_error(
+            kind,
+            400,
+            &ApiRequest::post(path, body).send(&rig.api).await,
+        );
+    }
+    rig.shutdown().await;
+}
+
 fn assert_error(kind: Kind, status: u16, response: &HttpResponse) {
     let body = response.json();
     let context = format!("{kind:?}: {} {body}", response.status);

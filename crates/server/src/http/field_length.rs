@@ -14,16 +14,40 @@ use super::state::BODY_MAX;
 const STRING_SIZE_MAX: usize = 8_192;
 /// The top-level fields that hold files or cached values.
 const EXEMPT_FIELDS: [&str; 5] = ["ca", "files", "root", "rows", "value"];
+/// The top-level fields that every handler parses into a bounded value, with an error code of its own.
+const PARSED_FIELDS: [&str; 13] = [
+    "after",
+    "archive_sha256",
+    "binary_url",
+    "deadlines",
+    "id",
+    "keys",
+    "nodes",
+    "plan_id",
+    "role",
+    "sha256",
+    "to",
+    "ttl",
+    "version",
+];
 
-/// Rejects a body with an overlong string. Malformed JSON passes, so that its parser can report it.
-pub(super) fn check(body: &[u8]) -> Result<(), Problem> {
+/// Rejects a body with an overlong string. `path` is the request's path.
+pub(super) fn check(path: &str, body: &[u8]) -> Result<(), Problem> {
     // Only a cluster-state backup exceeds `BODY_MAX`, and it is too large to parse twice.
     if !(STRING_SIZE_MAX..=BODY_MAX).contains(&body.len()) {
         return Ok(());
     }
     let fields: Map<String, Value> = serde_json::from_slice(body).unwrap_or_default();
     for (name, value) in &fields {
-        if !EXEMPT_FIELDS.contains(&name.as_str()) && has_long_string(value) {
+        let is_too_long = match name.as_str() {
+            name if EXEMPT_FIELDS.contains(&name) || PARSED_FIELDS.contains(&name) => false,
+            // Only this route parses them, as node names.
+            "old" | "new" if path.ends_with("/cluster/replacements") => false,
+            // The window's time zone is the only free text in a strategy.
+            "strategy" if value.is_object() => value.get("window").is_some_and(has_long_string),
+            _ => has_long_string(value),
+        };
+        if is_too_long {
             let name = truncate_input(name);
             let why = format!("a value of `{name}` exceeds the limit of {STRING_SIZE_MAX} bytes");
             return Err(Kind::MalformedBody.problem(why).help("use a shorter value"));

@@ -249,8 +249,9 @@ impl<T: DeserializeOwned + ToSchema + Send + 'static> RequestBody for T {
         if bytes.trim_ascii().starts_with(b"[") && bytes.trim_ascii() != b"[]" {
             return Err(Kind::MalformedBody.problem("the request body must be a JSON object"));
         }
-        field_length::check(bytes)?;
-        serde_json::from_slice(bytes).map_err(|error| malformed_body(&error))
+        let request = serde_json::from_slice(bytes).map_err(|error| malformed_body(&error))?;
+        field_length::check(call.uri.path(), bytes)?;
+        Ok(request)
     }
 }
 
