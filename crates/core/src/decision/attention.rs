@@ -488,8 +488,35 @@ fn mixed_versions_wait(state: &State, view: &ClusterView) -> Option<Wait> {
         if wait.help.is_empty() && no_return::passed(state).next().is_some() {
             wait = wait.help_roll_forward();
         }
+        let is_roll = |command: &str| command.starts_with("aegis-updates roll ");
+        if wait.help.iter().any(|help| is_roll(&help.command)) {
+            wait.next = omitted_nodes_note(state, &running_digests);
+        }
     }
     Some(wait)
+}
+
+/// Warns that a roll to all nodes includes those that the newest update left out. The operator may
+/// have done so because a restart loses their data, which only their hosts can determine.
+fn omitted_nodes_note(
+    state: &State,
+    running_digests: &BTreeMap<&NodeName, Digest>,
+) -> Option<String> {
+    let plan = newest_update(state).filter(|plan| plan.status == Status::Completed)?;
+    let target = plan.release.as_ref()?.sha256;
+    let omitted: Vec<&str> = running_digests
+        .iter()
+        .filter(|&(&name, &digest)| digest != target && !plan.nodes.contains_key(name))
+        .map(|(name, _)| name.as_str())
+        .collect();
+    (!omitted.is_empty()).then(|| {
+        format!(
+            "plan {} left out {}; if the data checks find that a restart would lose data there, \
+             the roll is refused and prints the --accept-loss flag to add",
+            plan.id,
+            format_names(&omitted)
+        )
+    })
 }
 
 /// Reports why the newest plan failed to roll back, while there is still something to roll back.

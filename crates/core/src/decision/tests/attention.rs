@@ -168,6 +168,21 @@ fn mixed_versions_suggest_rollback_and_roll() {
     assert_eq!(commands(&wait), expected);
 }
 
+#[test]
+fn roll_advice_warns_about_nodes_that_were_left_out() {
+    let mut fixture = Fixture::with_nodes(3);
+    set_running(&mut fixture, 1, "1.1.0", b"new");
+    set_running(&mut fixture, 2, "1.1.0", b"new");
+    set_running(&mut fixture, 3, "1.0.0", b"old");
+    fixture.mark_updated([1, 2]);
+    fixture.plan().status = Status::Completed;
+    assert_eq!(single_wait(&fixture).next, None);
+    fixture.plan().nodes.remove(&name(3));
+    let note = single_wait(&fixture).next.unwrap();
+    assert!(note.starts_with("plan p-1 left out n3;"), "{note}");
+    assert!(note.contains("--accept-loss"), "{note}");
+}
+
 /// While a host is unreachable, resuming would have no effect.
 #[test]
 fn resume_is_suggested_only_if_it_helps() {
