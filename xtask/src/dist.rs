@@ -37,6 +37,8 @@ pub const DIST_PROFILE: &str = "small";
 const SCRIPTS: [&str; 3] = ["postinst", "prerm", "postrm"];
 /// The options that unpack the tarball into a prefix.
 const TAR_OPTIONS: &str = "--strip-components=1 --no-overwrite-dir";
+/// Lists the checksums of the other installed files. All paths are relative to the prefix.
+const FILE_CHECKSUMS: &str = "share/doc/aegis-updates/SHA256SUMS";
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     if let Some(argument) = arguments.first() {
@@ -174,6 +176,13 @@ impl Package<'_> {
             .arg(root.join("usr/share/doc/aegis-updates/examples")))?;
         shell(root, "find usr -name .gitignore -delete")?;
         self.install_documentation(&program, &root.join("usr/share"))?;
+        let prefix = root.join("usr");
+        let checksums = shell(
+            &prefix,
+            "find * -type f -print0 | LC_ALL=C sort -z | xargs -0 sha256sum",
+        )?;
+        let list = prefix.join(FILE_CHECKSUMS);
+        fs::write(&list, checksums + "\n").map_err(error_at(list.display()))?;
         // Set the modes, which would otherwise depend on the umask.
         run(Command::new("chmod")
             .args(["-R", "u+w,go-w,a+rX"])
@@ -360,6 +369,9 @@ mod tests {
                 archives.tarball.display()
             );
             assert_eq!(shell(&out, &unpack).unwrap().lines().count(), 2);
+            let count = |script: &str| shell(&out.join("prefix"), script).unwrap().lines().count();
+            let verified = count(&format!("sha256sum --check {FILE_CHECKSUMS}"));
+            assert_eq!(verified + 1, count("find . -type f"));
             let deb = archives.deb.unwrap();
             dpkg(&host, &["--install", deb.to_str().unwrap()]);
             assert!(host.join("usr/bin/aegis-updates").exists());
