@@ -232,15 +232,14 @@ until_so 20 has_tried
 only_db3 || fail "the new release runs beside the old one: $(pids)"
 for i in $HOSTS; do on "$i" test -e /opt/aegis/marked || fail "the hook did not run on db$i"; done
 on 3 bash -c 'touch /run/go; pkill -CONT -x aegis-server || true'
+on 1 aegis-updates watch | tail -n 3
 if [ "$tables_status" = 200 ]; then
-    # The power cut killed the write listener of db2. That possible loss rolls the hard fork back.
-    exits_with 11 on 1 aegis-updates watch
-    on 1 aegis-updates status | grep 'node acknowledge-loss db2' || fail "status does not report the loss on db2"
+    # The power cut killed the write listener of db2. The host reports that possible loss once the plan has ended.
+    reports_loss() { on 1 aegis-updates status | grep 'node acknowledge-loss db2'; }
+    until_so 30 reports_loss
     on 1 aegis-updates --yes node acknowledge-loss db2
     until_so 60 is_ok
-    roll_as "$new" --hard-fork --detach
 fi
-on 1 aegis-updates watch | tail -n 3
 on 1 aegis-updates --yes rollback | tail -n 3
 [ "$manager" != systemd ] || on 3 sed -i /^ExecStop=/d /etc/systemd/system/aegis.service
 until_so 60 is_ok

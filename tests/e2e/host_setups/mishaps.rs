@@ -20,7 +20,7 @@ fn pm2_watch_is_not_triggered_and_its_advice_works() {
             aegis-updates adopt; aegis-updates cluster init > admin.token; systemctl start aegis-updates
             within 20 aegis-updates node arm db1; sleep 4; [ $pid = $(pgrep -x aegis-server) ]
             advice=$({{ aegis-updates doctor || true; }} | grep '^FAIL process manager' | cut -d'`' -f2)
-            as_aegis "$advice" > /dev/null; sleep 4; within 30 status_has ^OK; roll 1.1.0"#
+            [ -n "$advice" ]; eval "$advice" > /dev/null; sleep 4; within 30 status_has ^OK; roll 1.1.0"#
         ));
     }
 }

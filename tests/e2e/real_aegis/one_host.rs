@@ -174,8 +174,8 @@ fn host_setups_manual_steps_work_when_pasted() {
             sed -n "s|ECOSYSTEM_FILE|$file|; /^# The database/,\$p" screen > steps
             . ./steps > /dev/null; all_serve {OLD}
             in_terminal 'aegis-updates adopt' 0 | tee screen
-            # The clock check of `doctor` fails on a test host, which has no time server.
-            sed -n '/^ *aegis-updates doctor/,$p' screen | sed '/doctor/s/$/ | grep -v ^ok/' > steps; . ./steps
+            # The clock check of `doctor` fails if this machine has no time server.
+            sed -n '/^ *aegis-updates doctor/,$p' screen | sed '/doctor/s,$, | sed /^ok/d,' > steps; . ./steps
             within 20 aegis-updates node arm axonml dashboard nexusscribe
             within 30 status_has '^OK 3 nodes'"#
         ));
