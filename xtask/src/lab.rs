@@ -22,6 +22,16 @@ use crate::{dist, packages, real_aegis};
 pub const SETUP_TESTS: &str = "host_setups";
 pub const DATA_TESTS: &str = "real_aegis::packaged";
 
+/// The hosts see this machine's root directory, so their programs are installed here too.
+const TOOLS: &[packages::Tool] = &[
+    ("systemctl", "systemd"),
+    // `doctor` uses `systemd-run --pipe`, which needs the system bus.
+    ("/lib/systemd/system/dbus.socket", "dbus"),
+    ("npm", "npm"),
+    ("socat", "socat"),
+    ("jq", "jq"),
+];
+
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let (manager, use_real_database) = match words.as_slice() {
@@ -73,7 +83,7 @@ pub fn package_to_test(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
 }
 
 fn lab_env() -> Result<BuildEnv, Failure> {
-    packages::install_missing(&[("socat", "socat"), ("jq", "jq")])?;
+    packages::install_missing(&[packages::STANDARD_TOOLS, TOOLS].concat())?;
     setup::test_env()
 }
 
