@@ -9,13 +9,14 @@ use aegis_updates_api::nodes::{NodeResponse, Undrain};
 use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{CreatePlan, Preview};
 use aegis_updates_core::base::duration::{Millis, format_duration};
-use aegis_updates_core::data::procedure::REBOOT_WARNING;
+use aegis_updates_core::data::procedure::{REBOOT_EXPORT, REBOOT_WARNING};
 use aegis_updates_core::plans::spec::Kind;
 use clap::Args;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::roll::{blocking_reasons, run_plan, with_warnings};
+use super::status::{WIDTH, wrapped};
 use super::{plan, watch};
 use crate::exit::{Exit, Failure};
 use crate::options::data_policy::notes;
@@ -168,19 +169,57 @@ pub(crate) fn drained_report(plan: &Plan) -> Vec<String> {
         names.join(", "),
         format_duration(plan.returns_in_ms.unwrap_or_default()),
     );
-    let mut findings = plan.nodes.iter().flat_map(|node| &node.data_notes);
-    let advice = if findings.any(|note| note.starts_with(REBOOT_WARNING)) {
-        "A reboot can still lose data."
+    let is_running = plan.nodes.iter().all(|node| node.healthy == Some(true));
+    let database = if is_running {
+        "still running"
     } else {
-        "You can reboot the host now."
+        "not healthy"
     };
-    let mut lines = vec![format!(
-        "{names} is drained and its database is still running. {advice}"
-    )];
+    let findings = plan.nodes.iter().flat_map(|node| node.data_notes.clone());
+    let advice = reboot_advice(&Vec::from_iter(findings));
+    let headline = format!("{names} is drained and its database is {database}. {advice}");
+    let mut lines = wrapped(&headline, WIDTH, "");
     lines.extend(notes(plan));
     lines.extend([
         format!("It returns to rotation automatically in {remaining}. To return it sooner, run:"),
         format!("    aegis-updates node undrain {names}"),
     ]);
     lines
+}
+
+/// Recommends a reboot only if the host confirmed an export and named no loss. A daemon of an
+/// earlier release reports neither.
+fn reboot_advice(findings: &[String]) -> &'static str {
+    let has_finding = |prefix: &str| findings.iter().any(|it| it.starts_with(prefix));
+    if has_finding(REBOOT_WARNING) {
+        "A reboot can still lose data."
+    } else if has_finding(REBOOT_EXPORT) {
+        "You can reboot the host now."
+    } else {
+        "Its daemon reported no export, so a reboot may lose whatever the database holds only in \
+         memory. For Aegis, that includes the secrets and the shield's settings, and the node also \
+         misses the SQL writes that its peers accept meanwhile."
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_core::data::carry::Export;
+    use aegis_updates_core::data::procedure::RebootNote;
+
+    use super::reboot_advice;
+
+    #[test]
+    fn reboot_is_recommended_only_after_an_export_without_a_loss() {
+        let findings = [
+            RebootNote::Exported(Export::default()).to_string(),
+            RebootNote::SharedHost(vec!["db2".to_owned()]).to_string(),
+        ];
+        assert!(reboot_advice(&[]).contains("a reboot may lose"));
+        assert_eq!(
+            reboot_advice(&findings[..1]),
+            "You can reboot the host now."
+        );
+        assert_eq!(reboot_advice(&findings), "A reboot can still lose data.");
+    }
 }

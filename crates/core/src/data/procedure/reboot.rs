@@ -16,6 +16,8 @@ use crate::data::unknown::Unknown;
 
 /// Begins each note that names a loss. The cluster stores notes as text, and the CLI matches this.
 pub const REBOOT_WARNING: &str = "a reboot ";
+/// Begins the note that confirms an export. The CLI matches this too.
+pub const REBOOT_EXPORT: &str = "exported ";
 
 /// What a reboot does to a drained node's data.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -87,7 +89,7 @@ impl fmt::Display for RebootNote {
         let warning = match self {
             Self::Exported(export) => {
                 let export = describe_export(*export);
-                return write!(f, "exported {export}, which the daemon imports after a reboot during this drain");
+                return write!(f, "{REBOOT_EXPORT}{export}, which the daemon imports after a reboot during this drain");
             }
             Self::Unexportable(loss) => format!("may lose what cannot be exported from the {loss}"),
             Self::NotExported(why) => format!("may lose all secrets and the shield's settings, which were not exported: {why}"),
@@ -95,7 +97,7 @@ impl fmt::Display for RebootNote {
             Self::NoDataDirectory => "loses all data that was not exported, because the database runs without --data-dir".to_owned(),
             Self::ReplicatedWrites => "loses the replicated writes (SQL) that peers accept while this node is down. Pause SQL writes until it runs again".to_owned(),
             Self::SharedHost(nodes) => format!(
-                "also stops {} on the same host, whose secrets are not exported",
+                "also stops {} on the same host, whose secrets are not exported. Only one node can be drained at a time, so save those secrets yourself first",
                 format_names(nodes)
             ),
         };
