@@ -12,6 +12,7 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_core::base::duration::format_duration;
+use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::base::limits::STUCK_AFTER;
 use aegis_updates_core::decision::wait_reasons::{Wait, WaitKind};
@@ -122,6 +123,9 @@ pub struct NewestUpdate {
     pub taken_back_by: Option<PlanId>,
     /// Whether the release is quarantined. It cannot be rolled until it is unquarantined.
     pub in_quarantine: bool,
+    /// Whether the update ended as `RolledBack` at its first node, which may never have restarted.
+    #[serde(default)]
+    pub stopped_early: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -638,7 +642,12 @@ impl NewestUpdate {
             let entry = state.quarantine.get(&binary.digest);
             entry.filter(|entry| entry.is_revoked())
         });
+        let class = plan.rollback.as_ref().map(|cause| cause.class);
         Self {
+            stopped_early: plan.status == Status::RolledBack
+                && class.is_some_and(Class::may_precede_restart)
+                && plan.nodes.values().filter(|node| node.permitted).count() == 1
+                && plan.nodes.values().all(|node| !node.has_served),
             back_to_revoked: revoked.map(ToString::to_string),
             past_no_return,
             gives_up_writes_on: nodes_losing_writes.collect(),

@@ -34,6 +34,18 @@ pub enum Class {
 }
 
 impl Class {
+    /// Whether a node can fail this way before its database is restarted.
+    pub const fn may_precede_restart(self) -> bool {
+        matches!(
+            self,
+            Self::StagingFailed
+                | Self::DrainFailed
+                | Self::FlushFailed
+                | Self::ApplyFailed
+                | Self::DiskFull
+        )
+    }
+
     pub const ALL: [Self; 14] = [
         Self::VersionMismatch,
         Self::StagingFailed,

@@ -148,15 +148,24 @@ function rollbackEntries(plan, newest) {
   const rollback = update?.taken_back_by;
   return [
     ["Previous version", target ? null : previous((node) => node.status === "Updated")],
-    ["Rolled back to", previous((node) => node.status === "RolledBack")],
+    [hasStoppedEarly(plan) ? "Left at" : "Rolled back to", previous((node) => node.status === "RolledBack")],
     ["Rollback", update?.past_no_return ? "Not possible: the update changed the data irreversibly." : outlook],
     ["Rollback plan", rollback && rollback !== plan.id ? link(rollback, `#${rollback}`) : null],
   ];
 }
 
+/**
+ * Whether the plan ended as `RolledBack` at its first node, which may never have restarted.
+ * @param {Plan} plan
+ */
+function hasStoppedEarly({ status, turned_for: cause, nodes }) {
+  const mayPrecedeRestart = ["staging_failed", "drain_failed", "flush_failed", "apply_failed", "disk_full"].includes(cause);
+  return status === "RolledBack" && mayPrecedeRestart && nodes.filter((node) => node.status === "RolledBack").length === 1;
+}
+
 /** @param {Plan} plan */
-function statusBadge({ status }) {
-  const [label, tone] = STATUSES[status] ?? [status, ""];
+function statusBadge(plan) {
+  const [label, tone] = hasStoppedEarly(plan) ? ["Stopped", "warn"] : STATUSES[plan.status] ?? [plan.status, ""];
   return span(label, `badge ${tone}`);
 }
 
@@ -218,7 +227,8 @@ function timeline(plan, records) {
   const startOf = (/** @type {PlanNode} */ node) => stepsOf(node)[0]?.begin ?? Number.MAX_SAFE_INTEGER;
   const rows = plan.nodes.toSorted((a, b) => startOf(a) - startOf(b)).map((node) => {
     const isUntouched = plan.ended_at && ["Pending", "Staging", "Staged"].includes(node.status);
-    const status = isUntouched ? "not changed" : formatNodeStatus(node.status);
+    const isLeftAsBefore = node.status === "RolledBack" && hasStoppedEarly(plan);
+    const status = isUntouched || isLeftAsBefore ? "not changed" : formatNodeStatus(node.status);
     const isLost = !plan.ended_at && isUnreachable(node.node);
     return element("li", { className: isLost ? "unreachable" : "" }, link(node.node, `#node/${node.node}`),
       isLost ? span(`daemon unreachable (last status: ${status})`, "doing") : span(status, "faint"), track(stepsOf(node), from, until));

@@ -31,6 +31,22 @@ fn rollback_report_states_only_what_the_plan_did() {
 }
 
 #[test]
+fn failed_drain_is_a_rollback_only_if_another_node_was_updated() {
+    let mut world = rolled_back();
+    let plan = leader_state(&mut world).plans.get_mut(&PlanId(1)).unwrap();
+    plan.rollback.as_mut().unwrap().class = Class::DrainFailed;
+    let text = screen(&summary(&world, true), false).join("\n");
+    assert!(text.contains("1.1.0 was rolled back"), "{text}");
+
+    let plan = leader_state(&mut world).plans.get_mut(&PlanId(1)).unwrap();
+    for (name, node) in plan.nodes.iter_mut() {
+        (node.permitted, node.has_served) = (name.as_str() == "n3", false);
+    }
+    let text = screen(&summary(&world, true), false).join("\n");
+    assert!(text.contains("1.1.0 stopped at its first node"), "{text}");
+}
+
+#[test]
 fn pause_code_is_printed_as_a_sentence() {
     let world = paused_by_unreachable_host();
     let state = &world.oracle.state;

@@ -283,7 +283,12 @@ fn last_update_lines(update: &NewestUpdate, waits: &[Wait], is_idle: bool) -> Ve
         _ if update.past_no_return => format!("{from} → {to}, {ago}, by {by} (irreversible)"),
         (PlanStatus::RolledBack, _) => {
             let why = update.detail.as_deref().map(|why| format!(": {why}"));
-            format!("{to} was rolled back {ago}{}", why.unwrap_or_default())
+            let end = if update.stopped_early {
+                "stopped at its first node"
+            } else {
+                "was rolled back"
+            };
+            format!("{to} {end} {ago}{}", why.unwrap_or_default())
         }
         (_, Some(plan)) if update.back.is_empty() => {
             format!("{to} was rolled back by {plan}, {ago}")

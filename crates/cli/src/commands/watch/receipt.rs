@@ -98,16 +98,7 @@ fn describe_rollback(plan: &Plan, took: &str) -> String {
         _ => &versions,
     };
     // A node that fails before its restart also ends as `RolledBack`.
-    let may_precede_restart = matches!(
-        plan.turned_for,
-        Some(
-            Class::StagingFailed
-                | Class::DrainFailed
-                | Class::FlushFailed
-                | Class::ApplyFailed
-                | Class::DiskFull
-        )
-    );
+    let may_precede_restart = plan.turned_for.is_some_and(Class::may_precede_restart);
     match restored().collect::<Vec<_>>()[..] {
         [] => {
             format!("{id} stopped{took}, leaving every node unchanged")
