@@ -264,8 +264,18 @@ impl Aegis {
         let address = advertised.as_ref().unwrap_or(address);
         // With `--host 0.0.0.0`, nodes on the same port all advertise one address and overwrite each
         // other's rows. Such a row can disappear at any time, so it proves nothing.
-        let peer_port = peer.address.rsplit(':').next().unwrap_or_default();
-        let shared_addresses = ["0.0.0.0", "::", "[::]"].map(|host| format!("{host}:{peer_port}"));
+        let wildcards = |endpoint: &str| {
+            let port = endpoint.rsplit(':').next().unwrap_or_default();
+            ["0.0.0.0", "::", "[::]"].map(|host| format!("{host}:{port}"))
+        };
+        let shared_addresses = wildcards(&peer.address);
+        // Among the nodes of one machine, the port alone identifies a row.
+        let mut own_addresses = vec![address.clone()];
+        let [own_host, peer_host] =
+            [address, &peer.address].map(|it| it.rsplit_once(':').map(|(host, _)| host));
+        if own_host == peer_host {
+            own_addresses.extend(wildcards(address));
+        }
         let local_row = rows
             .iter()
             .filter(|row| {
@@ -273,7 +283,10 @@ impl Aegis {
                     .iter()
                     .any(|shared| row["address"] == *shared)
             })
-            .filter(|row| row["id"] == node_id.as_str() || row["address"] == address.as_str());
+            .filter(|row| {
+                row["id"] == node_id.as_str()
+                    || own_addresses.iter().any(|own| row["address"] == *own)
+            });
         let local_row = local_row.max_by_key(|row| row["last_seen"].as_u64());
         let Some(local_row) = local_row else {
             return Ok(None);

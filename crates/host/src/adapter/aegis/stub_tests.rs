@@ -132,6 +132,23 @@ async fn log_in(aegis: &Aegis) -> Result<(), Unknown> {
 }
 
 #[tokio::test]
+async fn wildcard_address_identifies_a_node_on_the_same_machine_by_its_port() {
+    let (local, other) = (Stub::start("secret").await, Stub::start("secret").await);
+    let aegis = Aegis::new(local.client("secret").settings, None).unwrap();
+    let peer = Peer {
+        name: "n2".to_owned(),
+        address: other.address(),
+    };
+    for (port, expected) in [(local.port, Some(7)), (other.port, None), (1, None)] {
+        let address = format!("0.0.0.0:{port}");
+        let rows = json!([{ "id": "random", "address": address, "last_seen": 7 }]);
+        other.behavior().interruptions.push((200, rows));
+        let view = aegis.peer_view(&peer).await.unwrap();
+        assert_eq!(view.map(|it| it.last_seen_ms), expected);
+    }
+}
+
+#[tokio::test]
 async fn refused_login_is_sent_once_by_all_requests_and_processes() {
     let stub = Stub::start("new").await;
     for aegis in [stub.client("old"), stub.client("old")] {
