@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use super::wait_reasons::{Help, Wait, WaitKind};
 use crate::base::digest::Digest;
+use crate::base::ids::NodeName;
 use crate::base::text::format_names;
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host};
@@ -16,6 +17,7 @@ use crate::state_machine::state::State;
 
 /// Adds one suggestion per binary: to the first report of its drift, or else in a wait of its own.
 pub(super) fn add_advice(state: &State, view: &ClusterView, waits: &mut Vec<Wait>) {
+    add_host_problems(view, waits);
     if state.active_plan().is_some() {
         return;
     }
@@ -42,6 +44,21 @@ pub(super) fn add_advice(state: &State, view: &ClusterView, waits: &mut Vec<Wait
             let detail = format!("the binary that is installed on {names} is not running yet");
             let wait = Wait::new(WaitKind::Offer, "new_binary", None, detail);
             waits.push(wait.help(help.when, help.command));
+        }
+    }
+}
+
+/// Adds the host's problem to each report of drift. A node has only one wait, and the problem can be
+/// the cause of the drift, such as a start from a shared binary.
+fn add_host_problems(view: &ClusterView, waits: &mut [Wait]) {
+    let problem_of = |subject: &str| {
+        let name: NodeName = subject.parse().ok()?;
+        let sample = view.hosts.get(&name)?.fresh_sample()?;
+        sample.remarks.problem.clone()
+    };
+    for wait in waits.iter_mut().filter(|wait| wait.code == "drifted") {
+        if let Some(problem) = wait.subject.as_deref().and_then(problem_of) {
+            wait.detail = format!("{}; {problem}", wait.detail);
         }
     }
 }

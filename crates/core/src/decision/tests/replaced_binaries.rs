@@ -3,6 +3,7 @@
 use super::fixture::Fixture;
 use crate::base::digest::Digest;
 use crate::decision::attention::explain;
+use crate::fleet::view::Liveness;
 use crate::plans::plan::Status;
 
 fn replace(fixture: &mut Fixture, number: u64, binary: &[u8]) {
@@ -43,4 +44,20 @@ fn roll_is_suggested_until_an_accepted_binary_runs() {
     assert_eq!(suggested_rolls(&fixture).len(), 1);
     fixture.node(2).database.digest = Some(Digest::of(b"packaged"));
     assert!(suggested_rolls(&fixture).is_empty());
+}
+
+#[test]
+fn drift_does_not_hide_a_start_from_the_shared_binary() {
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.plan().status = Status::Cancelled;
+    replace(&mut fixture, 2, b"new");
+    let Liveness::Recent { sample, .. } = &mut fixture.host(2).liveness else {
+        panic!("the host should have a recent sample");
+    };
+    let problem = "the database was started from the shared binary";
+    std::sync::Arc::make_mut(sample).remarks.problem = Some(problem.to_owned());
+    let waits = explain(&fixture.state, &fixture.view);
+    let wait = waits.iter().find(|wait| wait.code == "drifted").unwrap();
+    assert!(wait.detail.ends_with(problem), "{}", wait.detail);
+    assert!(wait.help[0].command.ends_with("--allow-drift --nodes n2"));
 }
