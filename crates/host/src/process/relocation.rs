@@ -57,15 +57,17 @@ pub fn check_movable(pid: u32) -> Result<(), String> {
         DetectedManager::Systemd { unit } => systemd::program::query(&unit),
         _ => return Err("the database runs under neither PM2 nor systemd".to_owned()),
     };
-    let program = program.ok_or("the process manager does not report which program it starts")?;
-    if proc::is_executing(pid, &[resolve(&program)]) {
-        Ok(())
-    } else {
-        Err(describe_wrapper(&program))
+    match program.as_deref() {
+        Some(program) if proc::is_executing(pid, &[resolve(program)]) => Ok(()),
+        program => Err(describe_unmovable(program)),
     }
 }
 
-pub(super) fn describe_wrapper(program: &Path) -> String {
+/// Explains why a service cannot be moved if its `program` is not the database's binary.
+pub(super) fn describe_unmovable(program: Option<&Path>) -> String {
+    let Some(program) = program else {
+        return "the process manager does not report which program it starts".to_owned();
+    };
     format!(
         "the database is started through {}, so the path of its binary cannot be changed automatically",
         program.display()
@@ -96,4 +98,15 @@ pub async fn copy_running_binary(pid: u32, install_path: &Path) -> Result<(), St
         copy().inspect_err(|_| drop(std::fs::remove_file(&temporary)))
     })
     .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_program_is_not_called_a_wrapper() {
+        assert!(describe_unmovable(None).contains("does not report"));
+        assert!(describe_unmovable(Some(Path::new("/run.sh"))).contains("through /run.sh"));
+    }
 }

@@ -1,7 +1,7 @@
 //! Tracks whether the database has left a shared binary. `process::relocation` describes the move.
 
 use super::{ExternalManager, ServiceStatus};
-use crate::process::relocation::{PendingRelocation, describe_wrapper};
+use crate::process::relocation::{PendingRelocation, describe_unmovable};
 use crate::process::{Error, ProcessIdentity, proc};
 use crate::storage::files;
 
@@ -21,13 +21,16 @@ impl ExternalManager {
         if !runs_shared && !starts_shared && self.relocated_path.exists() {
             return Ok(None);
         }
-        let program = status.program.unwrap_or_default();
-        let is_loaded = self.install.is_own(&program);
+        let program = status.program.as_deref();
+        let is_loaded = program.is_some_and(|program| self.install.is_own(program));
         if !is_loaded && !starts_shared {
-            let (wrapper, own) = (describe_wrapper(&program), self.install.program().display());
+            let (cause, own) = (
+                describe_unmovable(program),
+                self.install.program().display(),
+            );
             return Err(Error::Manager {
                 manager: self.backend.name(),
-                why: format!("{wrapper}; make the service start {own}"),
+                why: format!("{cause}; make the service start {own}"),
             });
         }
         Ok(Some(PendingRelocation {
