@@ -16,7 +16,7 @@ use super::profile::{Profile, is_loopback};
 const BINARY_NAME: &str = "aegis-server";
 const DEFAULT_PORT: u16 = 9090;
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
-const HEALTH_MAX_BYTES: u64 = 16 << 10;
+const RESPONSE_MAX_BYTES: u64 = 1 << 20;
 
 pub struct RunningDatabase {
     pub pid: u32,
@@ -153,18 +153,20 @@ impl RunningDatabase {
             || has_database_name(self.pid)
             || self.tls_certificate().is_some()
             || self
-                .read_health()
+                .get("/health", HEALTH_TIMEOUT)
                 .is_ok_and(|it| it.contains("\"status\"") && it.contains("\"version\""))
     }
 
-    fn read_health(&self) -> io::Result<String> {
+    /// Sends a request without TLS or a login, and returns the response with its headers.
+    pub(super) fn get(&self, path: &str, timeout: Duration) -> io::Result<String> {
         let mut stream = TcpStream::connect((bound_ip(&self.launch.arguments), self.port))?;
-        stream.set_read_timeout(Some(HEALTH_TIMEOUT))?;
-        stream
-            .write_all(b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
+        stream.set_read_timeout(Some(timeout))?;
+        let request =
+            format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+        stream.write_all(request.as_bytes())?;
         let mut response = String::new();
         stream
-            .take(HEALTH_MAX_BYTES)
+            .take(RESPONSE_MAX_BYTES)
             .read_to_string(&mut response)?;
         Ok(response)
     }

@@ -74,6 +74,7 @@ pub fn adopt(options: &AdoptOptions) -> Result<Vec<GeneratedConfig>, String> {
     databases.iter().try_for_each(check_supported)?;
     if options.set_up {
         databases.iter().try_for_each(node::check_single_host)?;
+        databases.iter().try_for_each(node::check_joined_peers)?;
     }
     let names = naming::assign(&databases, options)?;
     let configs = databases.iter().zip(names).map(|(database, (name, path))| {

@@ -3,15 +3,20 @@
 
 use std::net::{SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use aegis_updates_host::installation::marker;
 use aegis_updates_host::process::detect::DetectedManager;
 use aegis_updates_host::process::launch::argument;
-use aegis_updates_host::process::relocation;
+use aegis_updates_host::process::{proc, relocation};
 use aegis_updates_host::storage::files;
+use serde::Deserialize;
 
 use super::discovery::RunningDatabase;
 use crate::config::Config;
+
+/// Aegis stalls for seconds while it saves its data.
+const PEER_LIST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A database that `adopt` found.
 #[non_exhaustive]
@@ -23,7 +28,7 @@ pub struct DetectedNode {
     pub binary: PathBuf,
     pub manager: DetectedManager,
     pub data_dir: Option<PathBuf>,
-    /// Whether it is known to have no peer on another host.
+    /// Whether it is Aegis, and its arguments name no peer on another host.
     pub is_single_host: bool,
     /// The path of its own copy of the binary, if it has yet to move there from a shared one.
     pub moves_to: Option<PathBuf>,
@@ -60,6 +65,67 @@ pub(super) fn check_single_host(database: &RunningDatabase) -> Result<(), String
     ))
 }
 
+/// Fails if a node that does not run on this host has joined the database. Only the node that joins
+/// needs `--peers`, so the database's own arguments do not show it.
+pub(super) fn check_joined_peers(database: &RunningDatabase) -> Result<(), String> {
+    // Nodes join over plain HTTP.
+    if database.tls_certificate().is_some() {
+        return Ok(());
+    }
+    let port = database.port;
+    let response = database.get("/api/v1/cluster/peers", PEER_LIST_TIMEOUT);
+    let response = response.map_err(|error| error.to_string());
+    let peers = response.and_then(|it| parse_peers(&it)).map_err(|why| {
+        format!(
+            "failed to read the peers of the database on port {port}: {why}. Nothing was changed. Run \
+             `aegis-updates adopt --set-up` again once the database responds"
+        )
+    })?;
+    let configured = argument(&database.launch.arguments, &["--peers"]).unwrap_or_default();
+    let is_local = |address: SocketAddr| {
+        let listeners = proc::listening(address.port()).map_or(0, |it| it.sockets);
+        is_own_address(address) && is_local_peer_port(address.port(), listeners, port, &configured)
+    };
+    for peer in peers {
+        if !peer.to_socket_addrs().into_iter().flatten().any(is_local) {
+            return Err(format!(
+                "`--set-up` forms a cluster on one host, but a node that does not run on this host has joined the \
+                 database on port {port}, as {peer}. Nothing was changed. If that is a stopped node of this host, \
+                 start it. Otherwise run `aegis-updates adopt` on each host, which prints the next steps"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the addresses in an HTTP response with Aegis's peer list.
+fn parse_peers(response: &str) -> Result<Vec<String>, String> {
+    #[derive(Deserialize)]
+    struct Peer {
+        address: String,
+    }
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
+    match head.split(' ').nth(1) {
+        Some("200") => serde_json::from_str::<Vec<Peer>>(body)
+            .map(|peers| peers.into_iter().map(|peer| peer.address).collect())
+            .map_err(|error| error.to_string()),
+        // A server that requires a login, or lacks an admin, rejects every join too.
+        Some("401" | "503") => Ok(Vec::new()),
+        Some(status) => Err(format!("HTTP status {status}")),
+        None => Err("the response is incomplete".to_owned()),
+    }
+}
+
+/// Whether a node of this host explains a peer on `port`, on which `listeners` local sockets listen.
+/// A peer reports the address that it binds, so one on another host can appear as `0.0.0.0`.
+/// `own_port` and `configured` are the `--port` and `--peers` of the database that lists the peer.
+fn is_local_peer_port(port: u16, listeners: usize, own_port: u16, configured: &str) -> bool {
+    let suffix = format!(":{port}");
+    // A database without `--peers` contacts no node, so it cannot have listed itself.
+    let own_listeners = usize::from(port == own_port && configured.is_empty());
+    listeners > own_listeners || configured.split(',').any(|it| it.trim().ends_with(&suffix))
+}
+
 /// Returns a peer whose address this host does not have.
 fn remote_peer(arguments: &[String]) -> Option<String> {
     let is_local = |peer: &str| {
@@ -86,6 +152,26 @@ fn is_own_address(address: SocketAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn joined_peer_needs_another_node_on_its_port() {
+        assert!(is_local_peer_port(9091, 1, 9090, ""));
+        assert!(is_local_peer_port(9091, 0, 9090, "127.0.0.1:9091"));
+        assert!(!is_local_peer_port(9091, 0, 9090, ""));
+        assert!(!is_local_peer_port(9090, 1, 9090, ""));
+    }
+
+    #[test]
+    fn unreadable_peer_list_is_not_an_empty_one() {
+        let parse =
+            |status: u16, body: &str| parse_peers(&format!("HTTP/1.1 {status} X\r\n\r\n{body}"));
+        let list = r#"[{"id":"b","address":"0.0.0.0:9090"}]"#;
+        assert_eq!(parse(200, list).unwrap(), ["0.0.0.0:9090"]);
+        assert!(parse(401, "").unwrap().is_empty());
+        parse(429, "[]").unwrap_err();
+        parse(200, "[{").unwrap_err();
+        parse_peers("").unwrap_err();
+    }
 
     #[test]
     fn only_a_peer_with_a_foreign_address_is_remote() {
