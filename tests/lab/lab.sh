@@ -23,6 +23,7 @@ lab_boot() { # HOST
         mount -t overlay overlay -o "lowerdir=/,upperdir=$at/upper,workdir=$at/work" "$at/root"
         cd "$at/root"
         rm -f usr/sbin/policy-rc.d # A container image forbids packages to start services.
+        rm -f var/lib/man-db/auto-update # Indexing the man pages is the slowest step of an installation.
         mount -t proc proc proc
         mount --rbind /dev dev
         mount -t tmpfs tmpfs run
