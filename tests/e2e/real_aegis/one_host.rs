@@ -147,6 +147,22 @@ fn host_setups_interrupted_set_up_with_a_node_in_memory() {
 
 #[test]
 #[ignore = "needs the package and root: cargo xtask lab setups"]
+fn host_setups_advice_removes_a_departed_peer() {
+    Layout::boot(Manager::Systemd, None).run(
+        r#"$SHARED --port 9095 --node-id 'old node;1' --peers 127.0.0.1:9090 > /dev/null 2>&1 &
+        has_joined() { curl -fs localhost:9090/api/v1/cluster/peers | grep -q 9095; }
+        within 60 has_joined; kill -KILL $!; exits_with 137 wait $!
+        exits_with 3 aegis-updates adopt --set-up --yes
+        for _ in $PORTS; do
+            if aegis-updates adopt --set-up --yes 2> refusal; then break; fi
+            cat refusal; eval "$(grep -o 'curl [^`]*' refusal)"
+        done
+        aegis-updates adopt --set-up --yes; status_has '^OK 3 nodes'"#,
+    );
+}
+
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
 fn host_setups_single_node_with_a_login() {
     let host = Host::boot();
     host.copy(&prebuilt_server(OLD).path, "/opt/aegis/aegis-server");

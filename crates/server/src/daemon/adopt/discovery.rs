@@ -247,7 +247,7 @@ fn version_link(program: PathBuf) -> Option<VersionLink> {
 
 /// Returns the address that Aegis listens on. It ignores a `--host` that is a name, or an IPv6 address
 /// without brackets.
-fn bound_ip(arguments: &[String]) -> IpAddr {
+pub(super) fn bound_ip(arguments: &[String]) -> IpAddr {
     argument(arguments, &["--host", "-H"])
         .and_then(|host| format!("{host}:0").parse::<SocketAddr>().ok())
         .map_or(Ipv4Addr::LOCALHOST.into(), |address| address.ip())

@@ -12,7 +12,7 @@ use aegis_updates_host::process::{proc, relocation};
 use aegis_updates_host::storage::files;
 use serde::Deserialize;
 
-use super::discovery::RunningDatabase;
+use super::discovery::{RunningDatabase, bound_ip};
 use crate::config::Config;
 
 /// Aegis stalls for seconds while it saves its data.
@@ -86,29 +86,50 @@ pub(super) fn check_joined_peers(database: &RunningDatabase) -> Result<(), Strin
         let listeners = proc::listening(address.port()).map_or(0, |it| it.sockets);
         is_own_address(address) && is_local_peer_port(address.port(), listeners, port, &configured)
     };
-    for peer in peers {
-        if !peer.to_socket_addrs().into_iter().flatten().any(is_local) {
+    for Peer { id, address } in peers {
+        if !address
+            .to_socket_addrs()
+            .into_iter()
+            .flatten()
+            .any(is_local)
+        {
+            let removal = removal_command((bound_ip(&database.launch.arguments), port).into(), &id);
             return Err(format!(
                 "`--set-up` forms a cluster on one host, but a node that does not run on this host has joined the \
-                 database on port {port}, as {peer}. Nothing was changed. If that is a stopped node of this host, \
-                 start it. Otherwise run `aegis-updates adopt` on each host, which prints the next steps"
+                 database on port {port}, as {address}. Nothing was changed. If that is a stopped node of this host, \
+                 start it. If it is on another host, run `aegis-updates adopt` on each host. If it is permanently \
+                 gone, run `{removal}` and repeat the set-up"
             ));
         }
     }
     Ok(())
 }
 
-/// Returns the addresses in an HTTP response with Aegis's peer list.
-fn parse_peers(response: &str) -> Result<Vec<String>, String> {
-    #[derive(Deserialize)]
-    struct Peer {
-        address: String,
-    }
+/// Returns the command that removes a peer from a database's list, which keeps stopped peers. A peer
+/// chooses its own ID and root runs the command, so the ID is percent-encoded.
+fn removal_command(database: SocketAddr, id: &str) -> String {
+    let encode = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || byte == b'-' {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
+    };
+    let id: String = id.bytes().map(encode).collect();
+    format!("curl -X DELETE http://{database}/api/v1/admin/nodes/{id}")
+}
+
+#[derive(Debug, Deserialize)]
+struct Peer {
+    id: String,
+    address: String,
+}
+
+/// Parses an HTTP response with Aegis's peer list.
+fn parse_peers(response: &str) -> Result<Vec<Peer>, String> {
     let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
     match head.split(' ').nth(1) {
-        Some("200") => serde_json::from_str::<Vec<Peer>>(body)
-            .map(|peers| peers.into_iter().map(|peer| peer.address).collect())
-            .map_err(|error| error.to_string()),
+        Some("200") => serde_json::from_str(body).map_err(|error| error.to_string()),
         // A server that requires a login, or lacks an admin, rejects every join too.
         Some("401" | "503") => Ok(Vec::new()),
         Some(status) => Err(format!("HTTP status {status}")),
@@ -166,7 +187,7 @@ mod tests {
         let parse =
             |status: u16, body: &str| parse_peers(&format!("HTTP/1.1 {status} X\r\n\r\n{body}"));
         let list = r#"[{"id":"b","address":"0.0.0.0:9090"}]"#;
-        assert_eq!(parse(200, list).unwrap(), ["0.0.0.0:9090"]);
+        assert_eq!(parse(200, list).unwrap()[0].address, "0.0.0.0:9090");
         assert!(parse(401, "").unwrap().is_empty());
         parse(429, "[]").unwrap_err();
         parse(200, "[{").unwrap_err();
