@@ -1,0 +1,159 @@
+//! Describes what each node is doing.
+
+use aegis_updates_core::decision::wait_reasons;
+use aegis_updates_core::plans::progress;
+use aegis_updates_core::state_machine::restart::version_of;
+use aegis_updates_core::state_machine::state::State;
+
+use super::NodeState;
+use crate::nodes::{Hosts, Node};
+
+impl NodeState {
+    /// Describes what the node is doing: its plan step if it has one, and otherwise its health.
+    pub(super) fn from_node(node: &Node, hosts: &Hosts, state: &State) -> Self {
+        let (doing, for_ms) =
+            plan_activity(node, state).unwrap_or_else(|| health_activity(node, hosts, state));
+        let left_ms = step_remaining_ms(node, state).filter(|_| node.reachable);
+        let doing = match failing_soak_check(node, hosts, state) {
+            Some(failed_check) => format!("serving, but {failed_check}"),
+            None if is_unhealthy_before_drain(node, state) => format!("unhealthy; {doing}"),
+            None => doing.to_owned(),
+        };
+        // An unresponsive database reports no version, so fall back to the version of its binary.
+        let installed_version = || version_of(state, node.digest.or(node.installed)?);
+        let version = restarted_version(node, state).or_else(|| node.version.clone());
+        Self {
+            node: node.node.clone(),
+            version: version.or_else(installed_version),
+            doing,
+            in_balancer: node.ready.map(|ready| ready && node.drained != Some(true)),
+            marked_down: node.marked_down.is_some(),
+            for_ms,
+            left_ms,
+        }
+    }
+}
+
+/// Returns the remaining time of the node's drain or soak, in milliseconds.
+fn step_remaining_ms(node: &Node, state: &State) -> Option<u64> {
+    let plan = state.active_plan_of(&node.node)?;
+    let progress = plan.nodes.get(&node.node)?;
+    let progress::Status::Updating { step: Some(step) } = progress.status else {
+        return None;
+    };
+    match step {
+        progress::Step::Drained => plan.drain_expiry?.run_ms.checked_sub(state.run_ms()),
+        progress::Step::Soaking => {
+            let elapsed_ms = state.run_ms().saturating_sub(progress.since_run_ms);
+            plan.strategy.deadlines.soak.0.checked_sub(elapsed_ms)
+        }
+        _ => None,
+    }
+}
+
+/// Returns the version that the active plan has just restarted the node into, which the host may
+/// not have reported yet.
+fn restarted_version(node: &Node, state: &State) -> Option<String> {
+    let plan = state.active_plan_of(&node.node)?;
+    let progress = plan.nodes.get(&node.node)?;
+    let (step, binary) = match &progress.status {
+        progress::Status::Updating { step } => (step, plan.target_of(&node.node)),
+        progress::Status::RollingBack { step } => (step, progress.rollback_target.clone()),
+        _ => return None,
+    };
+    // Steps are ordered, so any later step means that the new process has started.
+    let is_started = *step > Some(progress::Step::Restarting);
+    binary.filter(|_| is_started).map(|binary| binary.version)
+}
+
+/// Returns the step that the active plan is running on the node, and how long it has run. Returns
+/// `None` if there is none or the host is unreachable.
+fn plan_activity(node: &Node, state: &State) -> Option<(&'static str, Option<u64>)> {
+    let plan = state.active_plan_of(&node.node)?;
+    let progress = plan.nodes.get(&node.node)?;
+    let doing = match &progress.status {
+        progress::Status::RollingBack { step: None } => wait_reasons::AWAITING_ROLLBACK,
+        progress::Status::Updating { step: None } if plan.is_rollback_plan() => {
+            wait_reasons::AWAITING_ROLLBACK
+        }
+        progress::Status::Updating { step } | progress::Status::RollingBack { step } => {
+            wait_reasons::describe_step(*step)
+        }
+        progress::Status::Staging => wait_reasons::describe_staging(plan, node.remarks.rehearsing),
+        // A restart does not report that it is staging.
+        progress::Status::Pending if node.remarks.rehearsing => {
+            wait_reasons::describe_staging(plan, true)
+        }
+        _ => return None,
+    };
+    let for_ms = state.run_ms().saturating_sub(progress.since_run_ms);
+    node.reachable.then_some((doing, Some(for_ms)))
+}
+
+/// Whether the plan has started on an unhealthy node but not yet disrupted it. From the drain
+/// onwards, the step itself explains why the database does not respond.
+fn is_unhealthy_before_drain(node: &Node, state: &State) -> bool {
+    let plan = state.active_plan_of(&node.node);
+    let progress = plan.and_then(|plan| plan.nodes.get(&node.node));
+    let is_undisrupted = matches!(
+        progress.map(|progress| &progress.status),
+        Some(
+            progress::Status::Staging
+                | progress::Status::Updating {
+                    step: None | Some(progress::Step::Staging)
+                }
+        )
+    );
+    is_undisrupted && node.reachable && node.healthy == Some(false)
+}
+
+/// Returns the check from the host's own configuration that is failing while the node soaks.
+fn failing_soak_check<'a>(node: &Node, hosts: &'a Hosts, state: &State) -> Option<&'a str> {
+    let progress = state.active_plan_of(&node.node)?.nodes.get(&node.node)?;
+    let step = Some(progress::Step::Soaking);
+    let is_soaking = matches!(&progress.status, progress::Status::Updating { step: current_step } if *current_step == step);
+    let sample = hosts
+        .get(&node.node)
+        .filter(|_| is_soaking)?
+        .sample
+        .as_ref()?;
+    // Keep only the part before the colon. `explain` shows the details.
+    sample.remarks.problem.as_deref()?.split(": ").next()
+}
+
+/// Describes a node from its health alone, and returns how long it has been in that state. Used
+/// when no plan step applies.
+fn health_activity(node: &Node, hosts: &Hosts, state: &State) -> (&'static str, Option<u64>) {
+    let host = hosts.get(&node.node);
+    let progress = state
+        .active_plan_of(&node.node)
+        .and_then(|plan| plan.nodes.get(&node.node));
+    let was_drained =
+        progress.is_some_and(|progress| progress.out_of_rotation_since_run_ms.is_some());
+    let unreachable_for = host.and_then(|host| host.silent_for_ms);
+    // `healthy` is `None` without a recent report from the daemon. `probed` is then the result of
+    // the leader's own probe of the database.
+    match node.healthy {
+        None if node.marked_down.is_some() => ("marked down", unreachable_for),
+        None if host.and_then(|host| host.age_ms).is_none() && unreachable_for.is_some() => {
+            ("no report yet", None)
+        }
+        None => match host.and_then(|host| host.probed) {
+            Some(true) if was_drained => ("out of rotation; daemon unreachable", unreachable_for),
+            Some(true) => ("serving; daemon unreachable", unreachable_for),
+            Some(false) => ("not serving; daemon unreachable", unreachable_for),
+            None => ("daemon unreachable", unreachable_for),
+        },
+        // The leader measures no duration for a probe that gave no verdict.
+        Some(false)
+            if node.ready == Some(true) && host.is_some_and(|it| it.unhealthy_for_ms.is_none()) =>
+        {
+            ("in rotation; health unknown", None)
+        }
+        Some(false) => ("unhealthy", host.and_then(|host| host.unhealthy_for_ms)),
+        Some(true) if node.drained == Some(true) || node.ready == Some(false) => {
+            ("out of rotation", None)
+        }
+        Some(true) => ("serving", None),
+    }
+}

@@ -1,0 +1,368 @@
+//! Builds the list of conditions (`Wait`s) that `status` and `explain` show to an operator, and the
+//! warnings shown before a plan starts.
+//!
+//! It combines the reasons that plans are waiting with problems that no plan is handling, such as
+//! nodes that are down, unreachable, externally changed or on another version. From any such state,
+//! the suggested commands must lead to one version on all nodes. The simulation tests run them to
+//! verify that.
+//!
+//! A *gate* is a safety check, and a *slot* is a share of the limit on unavailable nodes. An
+//! irreversible plan passes its *point of no return* when its first node may restart. A wait of
+//! kind `Offer` is informational and needs no action.
+
+mod nodes;
+mod releases;
+mod versions;
+
+use std::collections::BTreeSet;
+
+use self::nodes::{changed_settings, node_wait, observe_only_wait, settings_wait};
+use self::releases::{disputed_release_waits, new_release_wait, revoked_release_waits};
+use self::versions::{failed_rollback_wait, mixed_versions_wait};
+use super::decide::decide;
+use super::rollout::{is_reachable, unreachable_wait};
+use super::wait_reasons::{Help, Wait, WaitKind};
+use super::{
+    ca_rotation, data_advice, degraded, down_hosts, group_problems, group_quorum, outage, paused,
+    replaced_binaries, wait_reasons,
+};
+use crate::base::ids::{NodeName, PlanId};
+use crate::base::text::format_names;
+use crate::fleet::node::Node;
+use crate::fleet::view::ClusterView;
+use crate::plans::gates::Gate;
+use crate::plans::plan::{Plan, Status};
+use crate::plans::progress;
+use crate::plans::spec::Kind;
+use crate::snapshots;
+use crate::state_machine::commands::plan::restore_backups;
+use crate::state_machine::commands::plan::restore_backups::failed_restore;
+use crate::state_machine::commands::plan::roll_back_plan::newest_update;
+use crate::state_machine::plan_start::check_no_conflict;
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::State;
+use crate::state_machine::{approvals, hold_gates, preconditions, quarantine, validation};
+
+/// Returns everything that the cluster is waiting for or that needs an operator, most urgent first.
+pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
+    let mut waits = deduplicate_waits(state, view, decide(state, view).waits);
+    // Only the leader has the health samples that the rest depends on.
+    if !view.is_leader {
+        return waits;
+    }
+    // `decide` returns no waits while it has a command to propose, but the plan stays paused.
+    if waits.is_empty() {
+        let is_paused = |plan: &&Plan| matches!(plan.status, Status::Paused { .. });
+        let plans = state.active_plans().filter(is_paused);
+        waits.extend(plans.map(|plan| paused::wait(state, view, plan)));
+    }
+    let is_pending = |plan: &&Plan| plan.status == Status::Pending;
+    let plans = state.plans.open().filter(is_pending);
+    waits.extend(plans.map(|plan| pending_plan_wait(state, plan)));
+    // Add node problems that no plan's wait already mentions. Use a set, because there may be a
+    // thousand nodes.
+    let reported: BTreeSet<String> = waits
+        .iter()
+        .flat_map(mentioned_names)
+        .map(str::to_owned)
+        .collect();
+    let nodes = state.nodes.values();
+    let nodes = nodes.filter(|node| !reported.contains(node.name.as_str()));
+    waits.extend(nodes.filter_map(|node| node_wait(state, view, node)));
+    data_advice::add_waits(state, view, &mut waits);
+    // A missing primary precedes the replication problems that it causes.
+    waits.splice(0..0, super::handover::missing_leader(state, view));
+    // A disk fault comes first, because it causes the host's other problems.
+    waits.splice(0..0, super::disk_faults::waits(state, view));
+    // Add cluster-wide conditions.
+    waits.extend(group_problems::waits(state, view));
+    waits.extend(ca_rotation::wait(state, view));
+    waits.extend(state.snapshots.open().filter_map(backup_wait));
+    waits.extend(diverged_state_waits(state));
+    waits.extend(revoked_release_waits(state, view));
+    waits.extend(disputed_release_waits(state));
+    waits.extend(mixed_versions_wait(state, view));
+    waits.extend(data_advice::pending_waits(view));
+    waits.extend(failed_rollback_wait(state, view));
+    waits.extend(new_release_wait(state, view));
+    waits.extend(settings_wait(state, view));
+    waits.extend(observe_only_wait(state));
+    waits.extend(
+        state
+            .head
+            .replacements
+            .iter()
+            .map(wait_reasons::admin_replacement),
+    );
+    // A hold is an operator's block on new updates.
+    waits.extend(
+        hold_gates::hold(state)
+            .err()
+            .map(|held| wait_reasons::held(&held.detail)),
+    );
+    waits.extend(two_node_wait(state));
+    // Adjust the suggested commands so that each would be accepted.
+    apply_no_return(state, &mut waits);
+    suggest_restore(state, &mut waits);
+    replaced_binaries::add_advice(state, view, &mut waits);
+    data_advice::add_rollback_flags(view, &mut waits);
+    degraded::add_flags(state, view, &mut waits);
+    outage::escalate_stuck_waits(view, &mut waits);
+    waits.splice(0..0, outage::wait(state, view));
+    down_hosts::suggest_mark_down(state, view, &mut waits);
+    name_unit_instances(state, &mut waits);
+    waits.sort_by_key(|wait| wait.kind);
+    waits
+}
+
+/// Names the instance in each suggestion to start a daemon that shares its host with others.
+/// `adopt` runs those from a template unit.
+fn name_unit_instances(state: &State, waits: &mut [Wait]) {
+    fn host_of(node: &Node) -> Option<&str> {
+        node.peer.rsplit_once(':').map(|(host, _)| host)
+    }
+    let helps = waits.iter_mut().flat_map(|wait| &mut wait.help);
+    for help in helps.filter(|help| help.command == "systemctl start aegis-updates") {
+        // The condition starts with `on NODE,`.
+        let name = help.when.split([' ', ',']).nth(1);
+        let Some(node) = name.and_then(|name| state.nodes.get(&name.parse().ok()?)) else {
+            continue;
+        };
+        let mut others = state.nodes.values().filter(|it| it.name != node.name);
+        if others.any(|other| host_of(other) == host_of(node)) {
+            help.command += &format!("@{}", node.name);
+        }
+    }
+}
+
+/// Adds a notice for each active irreversible plan. Past the point of no return, it also removes
+/// rollback suggestions, which would be rejected.
+fn apply_no_return(state: &State, waits: &mut Vec<Wait>) {
+    for plan in state
+        .active_plans()
+        .filter(|plan| plan.is_irreversible() || plan.past_point_of_no_return)
+    {
+        if plan.past_point_of_no_return {
+            let rollback_commands = [
+                "aegis-updates rollback".to_owned(),
+                format!("aegis-updates rollback {}", plan.id),
+            ];
+            for wait in waits.iter_mut() {
+                wait.help
+                    .retain(|help| !rollback_commands.contains(&help.command));
+            }
+        }
+        waits.push(wait_reasons::no_return(plan));
+    }
+}
+
+/// Suggests restoring the database backups after a point of no return, or retrying a restore that
+/// failed.
+fn suggest_restore(state: &State, waits: &mut [Wait]) {
+    let restore_help = |when: &str, plan| Help {
+        when: when.to_owned(),
+        command: format!("aegis-updates rollback {plan} --restore"),
+    };
+    // A failed restore is reported only while no plan is active.
+    let idle_nodes = state
+        .nodes
+        .values()
+        .filter(|_| state.active_plan().is_none());
+    let restore_failure = idle_nodes
+        .filter_map(|node| Some((node, failed_restore(state, node)?)))
+        .next();
+    let restorable_plan = newest_update(state).filter(|plan| {
+        plan.past_point_of_no_return && restore_backups::backups(state, plan).is_ok()
+    });
+    for wait in waits {
+        let suggests_roll =
+            |restore_help: &Help| restore_help.command.starts_with("aegis-updates roll ");
+        if let Some((node, (plan, node_status))) = restore_failure {
+            // No release can run on a partially restored backup.
+            wait.help
+                .retain(|restore_help| !suggests_roll(restore_help));
+            if wait.subject.as_deref() == Some(node.name.as_str()) {
+                if let progress::Status::NeedsOperator { detail, .. } = node_status {
+                    wait.detail =
+                        format!("{} is down because its restore failed: {detail}", node.name);
+                }
+                wait.help.push(restore_help("to retry the restore", plan));
+            }
+        } else if let Some(plan) = restorable_plan
+            && wait.help.iter().any(suggests_roll)
+        {
+            wait.help.push(restore_help(
+                "to restore the database backups, losing newer writes",
+                plan.id,
+            ));
+        }
+    }
+}
+
+/// Returns the names that a wait mentions: its subject and the last argument of each suggested
+/// command.
+fn mentioned_names(wait: &Wait) -> impl Iterator<Item = &str> {
+    let arguments = wait.help.iter();
+    let arguments = arguments.filter_map(|help| help.command.split(' ').next_back());
+    wait.subject.as_deref().into_iter().chain(arguments)
+}
+
+/// Removes redundant waits. While one node is out of service, most checks block the next node for
+/// that same reason.
+fn deduplicate_waits(state: &State, view: &ClusterView, mut waits: Vec<Wait>) -> Vec<Wait> {
+    // If the next node is unreachable, replace its blocked checks with a wait that also says what
+    // happens next.
+    for plan in state.active_plans() {
+        for wait in waits
+            .iter_mut()
+            .filter(|wait| wait.code.starts_with("gate_"))
+        {
+            let next_node = wait.subject.as_ref().and_then(|name| name.parse().ok());
+            let next_node = next_node.filter(|name| plan.nodes.contains_key(name));
+            if let Some(name) = next_node.filter(|name| !is_reachable(view, name)) {
+                *wait = unreachable_wait(state, view, plan, &name);
+            }
+        }
+    }
+    // A `host_…` wait means that the plan already has a node in progress. If the next node only
+    // queues for that node's slot, drop all of its `gate_…` waits.
+    let slot_code = format!("gate_{}", Gate::Slot);
+    let working_plans = waits.iter().filter(|wait| wait.code.starts_with("host_"));
+    let working_plans: BTreeSet<Option<PlanId>> = working_plans.map(|wait| wait.plan).collect();
+    let waits_for_slot =
+        |wait: &&Wait| working_plans.contains(&wait.plan) && wait.code == slot_code;
+    let queued: BTreeSet<Option<String>> = waits
+        .iter()
+        .filter(waits_for_slot)
+        .map(|wait| wait.subject.clone())
+        .collect();
+    waits.retain(|wait| !(wait.code.starts_with("gate_") && queued.contains(&wait.subject)));
+    // Likewise, if another plan holds the slot, report only the slot check.
+    let blocked_by_slot = waits
+        .iter()
+        .filter(|wait| wait.code == slot_code && wait.plan.is_some());
+    let blocked_by_slot: BTreeSet<Option<String>> =
+        blocked_by_slot.map(|wait| wait.subject.clone()).collect();
+    waits.retain(|wait| {
+        wait.code == slot_code
+            || !wait.code.starts_with("gate_")
+            || !blocked_by_slot.contains(&wait.subject)
+    });
+    let mut reported = BTreeSet::new();
+    // One unreachable host can cause several waits. Keep one per subject.
+    waits.retain(|wait| wait.code.starts_with("gate_") || reported.insert(wait.subject.clone()));
+    waits
+}
+
+/// Returns an error if the cluster has changed so that neither approvals nor waiting would let a
+/// pending plan start.
+pub fn check_pending_plan(state: &State, plan: &Plan) -> Result<(), Refusal> {
+    preconditions::check_identity_epoch(state, plan)?;
+    let release = plan.release.as_ref();
+    // An active plan is still changing the binaries that the other checks depend on.
+    if plan.kind == Kind::Rollback || state.active_plan().is_some() {
+        return release.map_or(Ok(()), |release| quarantine::check(state, release));
+    }
+    validation::check_request(
+        state,
+        release,
+        plan.requested_nodes.as_ref(),
+        &plan.strategy,
+    )
+}
+
+/// Describes what a plan that has not been executed is waiting for.
+pub fn pending_plan_wait(state: &State, plan: &Plan) -> Wait {
+    if let Err(refusal) = preconditions::check_identity_epoch(state, plan) {
+        let cancel = format!("aegis-updates plan cancel {}", plan.id);
+        let wait = Wait::new(
+            WaitKind::Offer,
+            refusal.code(),
+            Some(plan.id.to_string()),
+            refusal.to_string(),
+        );
+        return wait.help("to cancel it, so that you can create a new plan", cancel);
+    }
+    if let Err(refusal) = check_pending_plan(state, plan) {
+        return wait_reasons::cannot_start(plan.id, &refusal);
+    }
+    match approvals::check(state, plan) {
+        Err(Refusal::NotApproved {
+            needed,
+            by,
+            missing,
+            ..
+        }) => wait_reasons::not_approved(plan.id, needed, &by, &missing),
+        _ => {
+            let all_nodes = || state.nodes.keys().cloned().collect();
+            let names = plan.requested_nodes.clone().unwrap_or_else(all_nodes);
+            match check_no_conflict(state, plan.kind, &plan.strategy, &names) {
+                Err(Refusal::PlanLive { plan: active_plan }) => {
+                    wait_reasons::queued_behind(plan.id, active_plan)
+                }
+                _ => wait_reasons::not_executed(plan.id),
+            }
+        }
+    }
+}
+
+/// Returns the warnings to show an operator before a plan starts.
+pub fn start_warnings(state: &State, view: &ClusterView) -> Vec<String> {
+    let node_waits = state
+        .nodes
+        .values()
+        .filter_map(|node| node_wait(state, view, node));
+    let urgent = node_waits.filter(|wait| wait.kind == WaitKind::NeedsPerson);
+    let approval_warning = match approvals::required_count(state) {
+        0 => None,
+        1 => Some("the plan needs one approval from another approver to start".to_owned()),
+        count => Some(format!(
+            "the plan needs {count} approvals from other approvers to start"
+        )),
+    };
+    let losses = state.nodes.values().filter_map(data_advice::lost_wait);
+    let node_waits = urgent
+        .chain(losses)
+        .chain(group_problems::waits(state, view))
+        .map(|wait| wait.detail);
+    let settings = changed_settings(state, view)
+        .map(|(name, changes)| format!("{name} will restart with changed settings: {changes}"));
+    let warnings = approval_warning.into_iter().chain(node_waits);
+    warnings
+        .chain(group_quorum::two_voter_warning(view))
+        .chain(settings)
+        .collect()
+}
+
+/// Reports a state snapshot that is waiting for database backups, which also delays later
+/// snapshots.
+fn backup_wait(snapshot: &snapshots::Snapshot) -> Option<Wait> {
+    let missing: Vec<&str> = snapshot.missing_backups().map(NodeName::as_str).collect();
+    let detail = format!(
+        "state snapshot {} is waiting for the database backup on {}",
+        snapshot.id,
+        format_names(&missing)
+    );
+    let abort = format!("aegis-updates snapshot abort {}", snapshot.id);
+    (!missing.is_empty())
+        .then(|| Wait::new(WaitKind::Offer, "backing_up", None, detail).help("to abort it", abort))
+}
+
+/// Reports members whose state differed from the majority's when they were last compared.
+fn diverged_state_waits(state: &State) -> Vec<Wait> {
+    let mut all_snapshots = state.snapshots.values().rev();
+    let newest = all_snapshots.find(|snapshot| snapshot.agreed_digest().is_some());
+    let diverged = newest
+        .into_iter()
+        .flat_map(|snapshot| snapshot.diverged_members());
+    let members = diverged.filter(|name| state.nodes.contains_key(*name));
+    members.map(wait_reasons::state_diverged).collect()
+}
+
+/// Reports that a two-node cluster has a single voter, whose host must stay up.
+fn two_node_wait(state: &State) -> Option<Wait> {
+    let mut voters = state.head.membership.voters.iter();
+    let voter = state.node_of_member(*voters.next()?)?;
+    let is_sole_voter = state.nodes.len() == 2 && voters.next().is_none();
+    is_sole_voter.then(|| wait_reasons::two_nodes(voter.name.as_str()))
+}
