@@ -27,6 +27,7 @@ mod own_process;
 mod pm2;
 pub mod proc;
 pub mod relocation;
+mod socket_table;
 mod start_attempt;
 mod stop;
 pub mod subprocess;

@@ -1,5 +1,5 @@
-//! Reads information about processes and TCP sockets from `/proc`. All functions are read-only and
-//! blocking.
+//! Reads information about processes from `/proc`, and finds their TCP sockets. All functions are
+//! read-only and blocking.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -10,11 +10,11 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use procfs::net::{TcpNetEntry, TcpState};
+use procfs::FromRead as _;
 use procfs::process::{Process, Stat};
-use procfs::{FromRead as _, ProcError};
 
 use super::idle;
+use super::socket_table::{self, Entry};
 use crate::installation::install::Install;
 use crate::system::session::Owner;
 
@@ -250,9 +250,9 @@ pub struct Listening {
 
 /// Returns the inodes of the sockets that listen on a local TCP port, in ascending order.
 pub(crate) fn listening_inodes(port: u16) -> io::Result<Vec<u64>> {
-    let mut inodes: Vec<u64> = sockets()?
+    let mut inodes: Vec<u64> = socket_table::listening()?
         .into_iter()
-        .filter(|socket| socket.local_address.port() == port && socket.state == TcpState::Listen)
+        .filter(|socket| socket.local_address.port() == port)
         .map(|socket| socket.inode)
         .collect();
     inodes.sort_unstable();
@@ -274,12 +274,11 @@ pub fn listening(port: u16) -> io::Result<Listening> {
 /// Returns the port on which the process listens instead of `port`. Returns `None` if it listens on
 /// `port`, or on no port yet.
 pub(crate) fn listens_elsewhere(pid: u32, port: u16) -> Option<u16> {
-    let mut listening = sockets().ok()?;
-    listening.retain(|socket| socket.state == TcpState::Listen);
+    let listening = socket_table::listening().ok()?;
     let (on_port, on_other_ports): (Vec<_>, Vec<_>) = listening
         .iter()
         .partition(|socket| socket.local_address.port() == port);
-    let owns_any = |sockets: &[&TcpNetEntry]| {
+    let owns_any = |sockets: &[&Entry]| {
         let inodes: Vec<u64> = sockets.iter().map(|socket| socket.inode).collect();
         holds_any_socket(pid, &inodes)
     };
@@ -296,22 +295,18 @@ pub(crate) fn listens_elsewhere(pid: u32, port: u16) -> Option<u16> {
 /// Returns the addresses of the clients that are connected to local port `port`, or `None` while a
 /// socket still listens on it.
 pub(crate) fn clients_of_closed_port(port: u16) -> Option<Vec<SocketAddr>> {
-    let mut on_port = sockets().ok()?;
-    on_port.retain(|socket| socket.local_address.port() == port);
-    let is_closed = on_port
-        .iter()
-        .all(|socket| socket.state != TcpState::Listen);
-    let connected = on_port
-        .iter()
-        .filter(|socket| socket.state == TcpState::Established);
-    is_closed.then(|| connected.map(|socket| socket.remote_address).collect())
+    if !listening_inodes(port).ok()?.is_empty() {
+        return None;
+    }
+    let established = socket_table::established().ok()?.into_iter();
+    let on_port = established.filter(|socket| socket.local_address.port() == port);
+    Some(on_port.map(|socket| socket.remote_address).collect())
 }
 
 /// Returns the clients of the established connections to local port `port` that are not idle, except
 /// for those of `own_pids`. These are the requests that a drained database is still serving.
 pub fn connections(port: u16, own_pids: &[u32]) -> io::Result<Vec<SocketAddr>> {
-    let mut established = sockets()?;
-    established.retain(|socket| socket.state == TcpState::Established);
+    let established = socket_table::established()?;
     // If a client runs on this host, its end of the connection is listed too. Index those sockets
     // by (server address, client address).
     let client_sockets = established
@@ -327,7 +322,7 @@ pub fn connections(port: u16, own_pids: &[u32]) -> io::Result<Vec<SocketAddr>> {
         .collect();
     // Without socket diagnostics, every connection counts as active.
     let idle = idle::idle_connections(port).unwrap_or_default();
-    let is_active_server_socket = |socket_entry: &&TcpNetEntry| {
+    let is_active_server_socket = |socket_entry: &&Entry| {
         socket_entry.local_address.port() == port && !idle.contains(&socket_entry.inode)
     };
     let active = established.iter().filter(is_active_server_socket);
@@ -345,26 +340,6 @@ pub fn connections(port: u16, own_pids: &[u32]) -> io::Result<Vec<SocketAddr>> {
         .iter()
         .filter(|it| !clients.get(it).is_some_and(is_own));
     Ok(others.map(|(_, client)| *client).collect())
-}
-
-/// Lists the TCP sockets. IPv4-mapped IPv6 addresses are reduced to their IPv4 form, so that both
-/// ends of a connection report the same addresses.
-fn sockets() -> io::Result<Vec<TcpNetEntry>> {
-    let mut entries = Vec::new();
-    for table in [procfs::net::tcp, procfs::net::tcp6] {
-        match table() {
-            Ok(sockets) => entries.extend(sockets),
-            // A kernel without IPv6 has no second table.
-            Err(ProcError::NotFound(_)) => {}
-            Err(error) => return Err(io::Error::other(error)),
-        }
-    }
-    for socket in &mut entries {
-        for address in [&mut socket.local_address, &mut socket.remote_address] {
-            address.set_ip(address.ip().to_canonical());
-        }
-    }
-    Ok(entries)
 }
 
 pub(crate) fn find_socket_owner(inodes: &[u64]) -> io::Result<Option<u32>> {

@@ -126,6 +126,10 @@ fn query(
                     sockets.push(Socket(*response));
                 }
                 NetlinkPayload::Error(error) if error.code.is_some() => return Err(error.to_io()),
+                // A dump reports its error here, for example if the kernel lacks `tcp_diag`.
+                NetlinkPayload::Done(done) if done.code < 0 => {
+                    return Err(io::Error::from_raw_os_error(-done.code));
+                }
                 NetlinkPayload::Done(_) | NetlinkPayload::Error(_) => return Ok(sockets),
                 _ => {}
             }
