@@ -53,7 +53,7 @@ pub struct Cluster {
 }
 
 /// The cluster's temporary directory. Dropping it kills every process that uses the directory, then
-/// removes it.
+/// removes it, unless a test is failing.
 #[derive(Debug)]
 struct WorkDir {
     /// `None` if the directory is to be kept.
@@ -78,7 +78,9 @@ impl WorkDir {
 impl Drop for WorkDir {
     fn drop(&mut self) {
         cleanup::kill_processes_under(&self.path);
-        drop(self.directory.take());
+        if let Some(directory) = self.directory.take_if(|_| std::thread::panicking()) {
+            println!("files kept in: {}", directory.keep().display());
+        }
     }
 }
 
