@@ -10,6 +10,7 @@ mod login;
 mod node;
 mod one_host;
 mod packaged;
+mod rehearsal;
 mod rehearsal_cost;
 mod relocation;
 mod replicated_writes;

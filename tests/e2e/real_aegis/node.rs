@@ -127,15 +127,18 @@ environment = {{ LD_PRELOAD = {hook_library:?}{environment} }}
         .await;
     }
 
-    pub async fn run(&self, line: &str) -> Output {
-        Command::new(stage::updater())
+    pub fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(stage::updater());
+        command
             .env("AEGIS_UPDATES_CONTROL_SOCKET", self.path("control.sock"))
             .arg("--yes")
             .args(line.split_whitespace())
-            .stdin(Stdio::null())
-            .output()
-            .await
-            .unwrap()
+            .stdin(Stdio::null());
+        command
+    }
+
+    pub async fn run(&self, line: &str) -> Output {
+        self.command(line).output().await.unwrap()
     }
 
     pub async fn run_json(&self, line: &str) -> Value {

@@ -5,7 +5,7 @@
 //! leader. A plan with nothing to decide never waits for the CLI.
 
 use std::collections::BTreeMap;
-use std::io::{IsTerminal as _, Write as _, stderr, stdin, stdout};
+use std::io::{IsTerminal as _, Write as _, stderr, stdin};
 use std::sync::{Mutex, PoisonError};
 
 use aegis_updates_api::cluster::Cluster;
@@ -22,7 +22,7 @@ use super::watch;
 use crate::args::Format;
 use crate::exit::{Exit, Failure};
 use crate::options::data_policy::notes;
-use crate::output::term::{note, remark};
+use crate::output::term::{self, note, remark};
 use crate::{CommandResult, Session, output};
 
 /// Each plan's nodes as they were when this command printed their findings.
@@ -82,12 +82,11 @@ pub(super) async fn print_before(session: &Session, fact: &Fact) {
     }
 }
 
-/// Removes the findings that the terminal already shows from a plan's final report. Redirected
-/// output stays complete.
+/// Removes the findings that were already printed from a plan's final report. If only stdout is
+/// redirected, the report stays complete.
 pub(super) fn omit_shown(session: &Session, mut response: PlanResponse) -> PlanResponse {
-    let is_one_screen = stdout().is_terminal() && stderr().is_terminal();
     let shown = SHOWN.lock().unwrap_or_else(PoisonError::into_inner);
-    if is_one_screen
+    if term::is_one_stream()
         && session.globals.output == Format::Table
         && let Some(nodes) = shown.get(&response.plan.id)
     {

@@ -6,7 +6,10 @@
 //! Unlike `println!`, these functions do not panic on a write error. The command finishes its work,
 //! and `finish` then reports the error.
 
+use std::fs::File;
 use std::io::{self, IsTerminal as _, Write as _};
+use std::os::fd::{AsFd as _, BorrowedFd};
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::OnceLock;
 
 use aegis_updates_core::base::address::redact_urls;
@@ -126,6 +129,18 @@ fn is_prose(line: &str) -> bool {
         word.starts_with(char::is_uppercase) && word.chars().all(char::is_alphabetic);
     let is_list_marker = first == "-" || word.parse::<u8>().is_ok();
     is_capitalized || is_list_marker || matches!(first, "error:" | "warning:" | "help:" | "note:")
+}
+
+/// Returns whether stdout and stderr lead to the same terminal, pipe or file.
+pub fn is_one_stream() -> bool {
+    let identity = |stream: BorrowedFd| {
+        let metadata = File::from(stream.try_clone_to_owned().ok()?).metadata();
+        metadata.ok().map(|it| (it.dev(), it.ino()))
+    };
+    let (data, messages) = (io::stdout(), io::stderr());
+    let is_same_file =
+        identity(data.as_fd()).is_some_and(|it| identity(messages.as_fd()) == Some(it));
+    is_same_file || data.is_terminal() && messages.is_terminal()
 }
 
 /// Erases the last `lines` lines that were printed to stderr, which must be a terminal.

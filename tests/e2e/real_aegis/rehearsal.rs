@@ -1,0 +1,60 @@
+//! Tests which binaries a rehearsal runs on one real Aegis node, and how its findings are printed.
+
+use std::fs::{self, File};
+
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::wait::wait_until;
+
+use super::node::{Node, PLAN_FLAGS};
+use super::traffic::Model;
+use super::{CONVERTED, NEW, OLD, WILL_CONVERT, prebuilt_server, seed};
+use crate::data_loss::assert_output;
+
+async fn start_node() -> Node {
+    let node = Node::start(&prebuilt_server(OLD)).await;
+    seed(std::slice::from_ref(&node.client), &[Model::Documents]).await;
+    node
+}
+
+/// Only a trial of the old binary shows that it cannot read the new one's documents.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
+async fn running_binary_is_rehearsed_after_its_file_was_replaced() {
+    let node = start_node().await;
+    let new = prebuilt_server(NEW);
+    new.copy(&node.path("upgrade")).await.unwrap();
+    fs::rename(node.path("upgrade"), node.path("aegis-server")).unwrap();
+
+    let binary = fs::read(new.path).unwrap();
+    let rolled = node.roll("good", &binary, "--allow-drift").await;
+    assert_output(&rolled, 0, &[WILL_CONVERT]);
+    assert_output(&node.run_plan("rollback").await, 0, &[CONVERTED]);
+    assert_eq!(node.client.read(Model::Documents).await, (0..20).collect());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
+async fn combined_output_has_each_finding_once() {
+    let node = start_node().await;
+    wait_until(WAIT_TIMEOUT, "the cluster is OK", async || {
+        node.run_json("status").await["verdict"] == "ok"
+    })
+    .await;
+    let new = prebuilt_server(NEW);
+    new.copy(&node.path("good")).await.unwrap();
+    let url = format!("file://{}", node.path("good").display());
+    let line = format!(
+        "roll {NEW} --url {url} --sha256 {} {PLAN_FLAGS}",
+        new.sha256
+    );
+
+    let log = File::create(node.path("roll.log")).unwrap();
+    let mut roll = node.command(&line);
+    roll.stdout(log.try_clone().unwrap()).stderr(log);
+    let status = roll.status().await.unwrap();
+
+    let text = fs::read_to_string(node.path("roll.log")).unwrap();
+    assert!(status.success(), "{text}");
+    let words = Vec::from_iter(text.split_whitespace()).join(" ");
+    assert_eq!(words.matches(WILL_CONVERT).count(), 1, "{text}");
+}
