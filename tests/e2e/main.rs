@@ -56,6 +56,7 @@ mod restored_member;
 mod administration;
 mod approvals;
 mod signed_releases;
+mod slow_manager;
 mod snapshots;
 mod status_advice;
 

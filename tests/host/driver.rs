@@ -185,6 +185,7 @@ impl HostEffects for ModelHost {
                 version: running_binary.map(|running_binary| running_binary.version),
                 drained,
             },
+            inspected_ms: 0,
             waited_ms: 0,
             reports_healthy: inner.passes_health_check,
             has_response: false,

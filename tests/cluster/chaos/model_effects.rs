@@ -98,6 +98,7 @@ impl HostEffects for ModelEffects {
             self.sleep_random(1, 10).await;
             HealthProbe {
                 at_ms,
+                inspected_ms: 0,
                 waited_ms: 0,
                 reports_healthy: database.healthy,
                 has_response: false,

@@ -84,6 +84,7 @@ fn inputs(ledger: &Ledger, uptime_ms: u64) -> Vec<Input> {
             healthy,
             drained: ledger.drained,
         },
+        inspected_ms: 0,
         waited_ms: 0,
         reports_healthy: healthy,
         has_response: false,

@@ -43,6 +43,7 @@ impl Model {
         let probe = HealthProbe {
             at_ms,
             database: self.database(index),
+            inspected_ms: 0,
             waited_ms: 0,
             reports_healthy: true,
             has_response: false,

@@ -39,3 +39,20 @@ fn release_that_keeps_exiting_fails_long_before_its_deadlines() {
         }
     }
 }
+
+#[test]
+fn slow_process_manager_does_not_stall_the_rollback() {
+    for restart_delay_ms in [None, Some(2_000), Some(600_000)] {
+        let mut config = fixed_config(3);
+        let behaviour = Behaviour::CrashesAtStart;
+        add_release(&mut config.catalog, "1.1.0", behaviour, [].into());
+        config.releases.truncate(1);
+        config.restart_delay_ms = restart_delay_ms;
+        config.strategy.on_node_failure = OnNodeFailure::RollbackAll;
+        let mut world = form_cluster(1, config);
+        for member in &mut world.members {
+            member.host.manager_delay_ms = 1_500;
+        }
+        assert_plan_ends(&mut world, &Status::RolledBack);
+    }
+}

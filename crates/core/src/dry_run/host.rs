@@ -118,6 +118,7 @@ impl Simulation {
         let is_healthy = database.healthy;
         let probe = HealthProbe {
             at_ms: self.now_ms,
+            inspected_ms: 0,
             waited_ms: 0,
             reports_healthy: is_healthy,
             has_response: false,

@@ -125,6 +125,10 @@ pub struct AppliedState {
 pub struct HealthProbe {
     /// When the probe started, on the boot-time clock.
     pub at_ms: u64,
+    /// How long the probe queried the process manager before it asked the database. Zero unless the
+    /// process that it found, or its absence, still held after the response.
+    #[serde(default)]
+    pub inspected_ms: u64,
     /// How long the probe waited for the database's response, up to its timeout.
     #[serde(default)]
     pub waited_ms: u64,

@@ -328,10 +328,11 @@ impl HealthProbe {
         self.database.serves(binary)
     }
 
-    /// Returns the age of the result. The wait for the response does not count, or every probe of a
-    /// database that hangs would be too old to act on.
+    /// Returns the age of the result. The waits for the process manager and for the response do not
+    /// count. Otherwise, if either were slow, every probe would be too old to act on.
     pub const fn age_ms(&self, now_ms: u64) -> u64 {
-        now_ms.saturating_sub(self.at_ms.saturating_add(self.waited_ms))
+        let asked_ms = self.at_ms.saturating_add(self.inspected_ms);
+        now_ms.saturating_sub(asked_ms.saturating_add(self.waited_ms))
     }
 
     /// Whether the database responds, healthy or not.

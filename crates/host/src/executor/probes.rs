@@ -14,13 +14,15 @@ use crate::availability::readiness::{ReadinessSwitch, State};
 use crate::binary::free_space;
 use crate::binary::install::start_lock;
 use crate::process::systemd::shell_quote;
-use crate::process::{Error, RunningProcess, proc};
+use crate::process::{Error, ProcessIdentity, RunningProcess, proc};
 use crate::protection::Protector;
 use crate::storage::files::run_blocking;
 use crate::system::boot_clock;
 
 /// The health detail for a database that is down because its binary has no execute permission.
 const LOCKED_DETAIL: &str = "the binary is locked until a plan starts the database";
+/// The driver abandons a slower probe, so a longer inspection means that the host was suspended.
+const INSPECTION_MAX: Millis = Millis::seconds(10);
 
 impl Executor {
     /// Runs one health probe. `drained`, which is whether the node is out of rotation, is copied
@@ -34,6 +36,14 @@ impl Executor {
         // Identify the process first, so that a response from a previous process is never
         // attributed to this one.
         let inspected = self.inspect_process().await;
+        // Everything that may be slow precedes the request, from which the probe's age is measured.
+        let found = inspected.as_ref().ok().and_then(|(running, _)| *running);
+        let identity = found.map(|running| running.identity);
+        let mut manager_state = self.process.manager_status().await;
+        let is_locked = identity.is_none() && self.is_locked().await;
+        if !is_locked {
+            manager_state.failure = self.crashes.observe(&*self.process, identity).await;
+        }
         let asked_ms = boot_clock::now_ms();
         let peers = self.link.peers();
         let Probe {
@@ -45,6 +55,12 @@ impl Executor {
         } = self.adapter.probe(&peers, response_timeout).await;
         let is_unknown = unknown_reason.is_some();
         let waited_ms = (boot_clock::now_ms() - asked_ms).min(response_timeout.0);
+        let is_confirmed = identity.map_or(!has_response, ProcessIdentity::is_running);
+        let inspected_ms = if is_confirmed {
+            (asked_ms - at_ms).min(INSPECTION_MAX.0)
+        } else {
+            0
+        };
         if let Some(aegis) = self.adapter.as_aegis().ok().filter(|_| health.healthy) {
             aegis.store_trust().await;
         }
@@ -77,14 +93,9 @@ impl Executor {
         };
         let (is_running, healthy) = (running.is_some(), health.healthy && running.is_some());
         let is_access_refused = is_access_refused && is_running;
-        let mut manager_state = self.process.manager_status().await;
-        let is_locked = !is_running && self.is_locked().await;
-        if !is_locked {
-            let identity = running.map(|running| running.identity);
-            manager_state.failure = self.crashes.observe(&*self.process, identity).await;
-        }
         HealthProbe {
             at_ms,
+            inspected_ms,
             waited_ms,
             database: Database {
                 digest: running.as_ref().map(|running| running.digest),

@@ -275,21 +275,12 @@ pub fn listening(port: u16) -> io::Result<Listening> {
 /// `port`, or on no port yet.
 pub(crate) fn listens_elsewhere(pid: u32, port: u16) -> Option<u16> {
     let listening = socket_table::listening().ok()?;
-    let (on_port, on_other_ports): (Vec<_>, Vec<_>) = listening
+    let open = open_files(pid);
+    let owned = listening
         .iter()
-        .partition(|socket| socket.local_address.port() == port);
-    let owns_any = |sockets: &[&Entry]| {
-        let inodes: Vec<u64> = sockets.iter().map(|socket| socket.inode).collect();
-        holds_any_socket(pid, &inodes)
-    };
-    // The common cases, which avoid scanning the descriptors once per socket.
-    if owns_any(&on_port) || !owns_any(&on_other_ports) {
-        return None;
-    }
-    let owned_socket = on_other_ports
-        .into_iter()
-        .find(|socket| owns_any(&[socket]));
-    owned_socket.map(|socket| socket.local_address.port())
+        .filter(|socket| open.contains(&socket_link(&socket.inode)));
+    let ports: Vec<u16> = owned.map(|socket| socket.local_address.port()).collect();
+    ports.first().copied().filter(|_| !ports.contains(&port))
 }
 
 /// Returns the addresses of the clients that are connected to local port `port`, or `None` while a

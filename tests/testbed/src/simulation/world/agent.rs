@@ -208,8 +208,14 @@ impl World {
         let now = self.now;
         let database = self.database(id);
         let member = self.member(id);
+        // As under PM2, only a probe that finds no process has to query the manager.
+        let inspected_ms = match member.host.model.running {
+            Some(_) => 0,
+            None => member.host.manager_delay_ms,
+        };
         let health_probe = HealthProbe {
-            at_ms: member.boot_ms(now),
+            at_ms: member.boot_ms(now).saturating_sub(inspected_ms),
+            inspected_ms,
             waited_ms: 0,
             reports_healthy: member.host.is_healthy(now),
             has_response: self.has_response(id),

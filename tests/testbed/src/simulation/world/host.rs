@@ -192,6 +192,8 @@ pub struct Host {
     pub disturbed: BTreeSet<Digest>,
     /// The daemon does not trust the database's certificate.
     pub is_untrusted: bool,
+    /// How long the process manager takes to respond to a query.
+    pub manager_delay_ms: u64,
 }
 
 /// The progress of a plan's data checks on a host. It is stored on disk, so it survives a crash.
@@ -220,6 +222,7 @@ impl Host {
             crashes: Vec::new(),
             disturbed: BTreeSet::new(),
             is_untrusted: false,
+            manager_delay_ms: 0,
         }
     }
 

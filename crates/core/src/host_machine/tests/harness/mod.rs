@@ -290,6 +290,7 @@ impl Harness {
                 healthy,
                 drained: self.model.drained,
             },
+            inspected_ms: 0,
             waited_ms: self.response_ms,
             reports_healthy: healthy || is_access_refused,
             has_response: is_access_refused || (self.always_responds && digest.is_some()),
