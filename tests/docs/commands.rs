@@ -21,7 +21,7 @@ const PLACEHOLDER: &str = "HOLE";
 const COMPATIBILITY_PAGES: [&str; 3] = ["cli.md", "stability.md", "cluster-versions.md"];
 /// Text that only looks like a command, or whose flag names are computed. Each entry is the end of
 /// the file's path, and the text.
-const NOT_COMMANDS: [(&str, &str); 7] = [
+const NOT_COMMANDS: [(&str, &str); 8] = [
     (
         "journal.rs",
         "journal list{} --limit {}{all}{overview} --{cursor_flag} {next}",
@@ -29,7 +29,8 @@ const NOT_COMMANDS: [(&str, &str); 7] = [
     ("help", "COMMAND --help"),
     ("cli.md", "COMMAND -h"),
     ("page.js", "status ${status}"),
-    ("attention.rs", "roll "),
+    ("attention/mod.rs", "roll "),
+    ("attention/versions.rs", "roll "),
     ("state.rs", "journal"),
     ("pki/mod.rs", "cluster {cluster}"),
 ];
