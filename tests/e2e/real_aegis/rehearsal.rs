@@ -13,6 +13,10 @@ use crate::data_loss::assert_output;
 async fn start_node() -> Node {
     let node = Node::start(&prebuilt_server(OLD)).await;
     seed(std::slice::from_ref(&node.client), &[Model::Documents]).await;
+    wait_until(WAIT_TIMEOUT, "the cluster is OK", async || {
+        node.run_json("status").await["verdict"] == "ok"
+    })
+    .await;
     node
 }
 
@@ -36,10 +40,6 @@ async fn running_binary_is_rehearsed_after_its_file_was_replaced() {
 #[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
 async fn combined_output_has_each_finding_once() {
     let node = start_node().await;
-    wait_until(WAIT_TIMEOUT, "the cluster is OK", async || {
-        node.run_json("status").await["verdict"] == "ok"
-    })
-    .await;
     let new = prebuilt_server(NEW);
     new.copy(&node.path("good")).await.unwrap();
     let url = format!("file://{}", node.path("good").display());

@@ -33,14 +33,19 @@ pub(super) fn handle_probe(context: &mut StepContext, probe: HealthProbe) {
     if probe.at_ms < context.memory.changed_ms || probe.at_ms < stored_probe_ms {
         return;
     }
+    let mut external_change = None;
     if context.ledger.in_flight.is_none() {
         exits::record(context, &probe);
-        detect_external_change(context, &probe);
+        external_change = detect_external_change(context, &probe);
     }
     let probe = context.memory.flag_crash_loop(probe);
     update_health_counters(context, &probe);
     record_good_binary(context, &probe);
     context.memory.probe = Some(probe);
+    // A report includes the stored probe, and this one must show the state after the change.
+    if let Some(detail) = external_change {
+        reports::report(context, Report::Noticed(Notice::ExternalChange { detail }));
+    }
     exits::report_recovery(context);
 }
 
@@ -86,9 +91,9 @@ pub(super) const fn reset_health_counters(context: &mut StepContext) {
     context.memory.unhealthy_since_ms = None;
 }
 
-/// Reports, once, a change of the process, running binary or installed binary that this agent
+/// Describes, once, a change of the process, running binary or installed binary that this agent
 /// did not make.
-fn detect_external_change(context: &mut StepContext, probe: &HealthProbe) {
+fn detect_external_change(context: &mut StepContext, probe: &HealthProbe) -> Option<String> {
     let baseline = context.ledger.expected.clone();
     let observed = &probe.database;
     let mut changes = Vec::new();
@@ -132,10 +137,7 @@ fn detect_external_change(context: &mut StepContext, probe: &HealthProbe) {
     baseline.process = probe.process.or(baseline.process);
     baseline.digest = observed.digest.or(baseline.digest);
     baseline.installed = observed.installed.or(baseline.installed);
-    if !changes.is_empty() {
-        let detail = changes.join("; ");
-        reports::report(context, Report::Noticed(Notice::ExternalChange { detail }));
-    }
+    (!changes.is_empty()).then(|| changes.join("; "))
 }
 
 /// Records a healthy binary as the last good one. A binary that is still being verified or has

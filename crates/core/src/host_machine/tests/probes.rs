@@ -148,6 +148,7 @@ fn unready_node_is_reported_as_drained() {
     let is_external_change =
         |report: &Report| matches!(report, Report::Noticed(Notice::ExternalChange { .. }));
     assert!(is_external_change(&reported.report) && reported.database.drained);
+    assert_eq!(reported.database.installed, Some(harness.model.installed));
 }
 
 #[test]

@@ -15,6 +15,7 @@ use crate::fleet::observation::{Database, IntentResult, Notice, Observation, Rej
 use crate::journal::fact::Fact;
 use crate::plans::plan::Status as PlanStatus;
 use crate::plans::progress::Step;
+use crate::plans::spec::Kind;
 use crate::plans::strategy::{OnNodeFailure, Strategy};
 use crate::state_machine::commands::{Command, Purpose, RollBackPlan};
 use crate::state_machine::refusal::Refusal;
@@ -356,4 +357,38 @@ fn update_that_allows_drift_clears_it_from_version_4() {
         cluster.update(2);
         assert_eq!(cluster.node(2).drift.is_none(), is_cleared);
     }
+}
+
+#[test]
+fn allowed_drift_that_is_reported_before_the_preflight_does_not_pause() {
+    let pauses = |change: fn(&mut TestCluster)| {
+        let mut cluster = TestCluster::staging(3, Strategy::default());
+        cluster.state.head.version = Cluster::FOURTH;
+        cluster.plan().strategy.allow_drift = true;
+        let mut database = cluster.node(2).database.clone();
+        database.installed = Some(new_binary().digest);
+        change(&mut cluster);
+        let detail = "another file".to_owned();
+        let observation = Observation {
+            node: name(2),
+            generation: cluster.generation(2),
+            sequence: cluster.node(2).sequence + 1,
+            database,
+            report: Report::Noticed(Notice::ExternalChange { detail }),
+        };
+        let observe = Command::Observe(observation);
+        cluster.apply_as_member(2, observe).unwrap();
+        assert!(cluster.node(2).drift.is_some());
+        matches!(cluster.status(), PlanStatus::Paused { .. })
+    };
+    assert!(!pauses(|_| {}));
+    assert!(!pauses(|it| it.plan().kind = Kind::Restart));
+    assert!(pauses(|it| it.plan().kind = Kind::Rollback));
+    assert!(pauses(|it| it.plan().strategy.allow_drift = false));
+    assert!(pauses(|it| it.state.head.version = Cluster::THIRD));
+    assert!(pauses(|it| it.node(2).database = healthy(new_binary())));
+    assert!(pauses(|it| {
+        let rollback_target = old_binary();
+        it.report(2, Report::Preflight { rollback_target }).unwrap();
+    }));
 }

@@ -61,6 +61,7 @@ impl Apply for Observation {
         // Every report refreshes the database's status. The rest depends on its kind.
         let plan = node.intent.as_ref().map(|intent| intent.plan);
         let awaits_result = node.result.is_none();
+        let runs_same_binary = node.database.digest == observation.database.digest;
         let node = state.node_mut(&observation.node)?;
         node.sequence = observation.sequence;
         node.database = observation.database.clone();
@@ -109,8 +110,8 @@ impl Apply for Observation {
             (Report::Data { notes, pause }, Some(plan)) => {
                 data_checks::record(state, context, plan, &observation.node, notes, *pause)?;
             }
-            (Report::Noticed(is_notice), _) => {
-                record_notice(state, context, &observation.node, is_notice)?
+            (Report::Noticed(notice), _) => {
+                record_notice(state, context, &observation.node, notice, runs_same_binary)?
             }
             _ => {}
         }
@@ -269,15 +270,28 @@ fn clear_allowed_drift(
     name: &NodeName,
     plan: PlanId,
 ) -> Result<(), Refusal> {
-    let plan = state.plan(plan)?;
-    // A rollback plan only inherits the flag from its update.
-    let is_allowed = plan.strategy.allow_drift && plan.kind != Kind::Rollback;
     let database = &state.node(name)?.database;
-    if state.head.version >= Cluster::FOURTH && is_allowed && database.installed == database.digest
-    {
+    if accepts_drift(state, state.plan(plan)?) && database.installed == database.digest {
         ClearDrift { node: name.clone() }.apply(state, context)?;
     }
     Ok(())
+}
+
+/// Returns whether the plan's `allow_drift` takes the place of `node accept`.
+fn accepts_drift(state: &State, plan: &Plan) -> bool {
+    // A rollback plan only inherits the flag from its update.
+    state.head.version >= Cluster::FOURTH
+        && plan.strategy.allow_drift
+        && plan.kind != Kind::Rollback
+}
+
+/// Returns whether the plan's `allow_drift` covers a change that the node reports now.
+///
+/// If a script replaces the binary and starts a plan at once, the host notices the change only after
+/// the plan has started. It reports the change before its preflight, which uses a newer probe.
+fn covers_late_drift(state: &State, plan: &Plan, name: &NodeName) -> bool {
+    let progress = plan.nodes.get(name);
+    accepts_drift(state, plan) && progress.is_some_and(|it| it.rollback_target.is_none())
 }
 
 /// Marks the node as rolled back if the report confirms the rollback target, and fails it
@@ -345,12 +359,13 @@ fn free_slot(
 }
 
 /// Records an event that the host reported on its own initiative. An external change or a loss of
-/// data pauses the node's active plan.
+/// data pauses the node's active plan, unless its `allow_drift` covers the change.
 fn record_notice(
     state: &mut State,
     context: &mut Context<'_>,
     name: &NodeName,
     notice: &Notice,
+    runs_same_binary: bool,
 ) -> Result<(), Refusal> {
     match notice {
         // Only the database's status changed, and the caller has stored it.
@@ -371,8 +386,10 @@ fn record_notice(
                 detail: detail.clone(),
             });
             let is_paused = |plan: &&Plan| matches!(plan.status, plan::Status::Paused { .. });
+            // The plan was validated against the running binary, and could downgrade another one.
+            let is_covered = |plan| runs_same_binary && covers_late_drift(state, plan, name);
             let running_plan = state.active_plan_of(name).filter(|plan| !is_paused(plan));
-            if let Some(id) = running_plan.map(|plan| plan.id) {
+            if let Some(id) = running_plan.filter(|it| !is_covered(it)).map(|it| it.id) {
                 let detail = state.stored_text().changed_externally(name, detail);
                 transition_plan(state, context, id, |plan| {
                     // A pending rollback notice means that quorum was lost.
