@@ -73,7 +73,9 @@ fn output_exit_codes_and_metrics_are_kept() {
     assert_compatible(&scenario::observe());
 }
 
+/// A lower count fails a node only if its clients were shut out, which takes a firewall rule.
 #[test]
+#[ignore = "needs root and nft: cargo xtask test --real"]
 fn failed_rolls_keep_their_exit_codes_and_classes() {
     assert_compatible(&[("failures", failures::manifest())]);
 }
