@@ -1,5 +1,5 @@
-//! Tests a roll (a rolling update) during which two of three databases crash repeatedly while all
-//! daemons stay up. The crashes start while the second node is soaking (under observation after its
+//! Tests a roll (a rolling update) during which two of three databases are unavailable while all
+//! daemons stay up. The outage starts while the second node is soaking (under observation after its
 //! update).
 //!
 //! The plan treats this as a loss of the databases' quorum, and rolls back, only if it outlasts the
@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::future::ready;
+use std::time::Duration;
 
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::plans::progress::Step;
@@ -14,14 +15,16 @@ use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::process::ProcessInstance;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::http;
 use aegis_updates_testbed::support::wait::wait_until;
-use tokio::time::Instant;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
 
 use crate::roll_tracker::{NodeOrder, Roll, assert_all_run};
 
-/// Kills per database in the short outage. The database's supervisor restarts it 0.5 s after the
-/// first kill, and 1 s after the second.
-const SHORT_OUTAGE_KILLS: usize = 2;
+/// How long the databases are unhealthy before they crash in the short outage. Their supervisors
+/// restart them 0.5 s later.
+const UNHEALTHY_TIME: Duration = Duration::from_secs(1);
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a slow scenario: cargo xtask test --real"]
@@ -78,22 +81,20 @@ async fn short_outage_of_two_databases_is_tolerated() {
     let mut roll = Roll::begin(&cluster).await;
     let order = roll.until_second_enters(Step::Soaking).await;
     let victims = [order.updated.clone(), order.last.clone()];
-    let mut killed = BTreeSet::new();
-    let first_kill_ms = cluster.tools.clock.now_ms();
-    wait_until(
-        WAIT_TIMEOUT,
-        "both databases have been killed enough times",
-        || {
-            if killed.len() < SHORT_OUTAGE_KILLS * victims.len() {
-                kill_restarted(&observer, &victims, &mut killed);
-            }
-            ready(killed.len() >= SHORT_OUTAGE_KILLS * victims.len())
-        },
-    )
-    .await;
+    let outage_start_ms = cluster.tools.clock.now_ms();
+    let fault = json!({ "fault": "never-healthy" });
+    for name in &victims {
+        let address = cluster.host(name).unwrap().ports.database.address();
+        http::request("POST", &address, "/fault", Some(&fault))
+            .await
+            .unwrap();
+    }
+    sleep(UNHEALTHY_TIME).await;
+    // The restart clears the fault. A second crash would count as a crash loop.
+    kill_restarted(&observer, &victims, &mut BTreeSet::new());
     let (down, _) = observer
         .observations()
-        .max_unavailable(first_kill_ms, u64::MAX);
+        .max_unavailable(outage_start_ms, u64::MAX);
     assert_eq!(
         down, 2,
         "exactly two databases must have been down at the same time"
