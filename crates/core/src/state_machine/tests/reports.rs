@@ -384,6 +384,7 @@ fn allowed_drift_that_is_reported_before_the_preflight_does_not_pause() {
     assert!(!pauses(|_| {}));
     assert!(!pauses(|it| it.plan().kind = Kind::Restart));
     assert!(pauses(|it| it.plan().kind = Kind::Rollback));
+    assert!(pauses(|it| it.plan().kind = Kind::Drain));
     assert!(pauses(|it| it.plan().strategy.allow_drift = false));
     assert!(pauses(|it| it.state.head.version = Cluster::THIRD));
     assert!(pauses(|it| it.node(2).database = healthy(new_binary())));
@@ -391,4 +392,16 @@ fn allowed_drift_that_is_reported_before_the_preflight_does_not_pause() {
         let rollback_target = old_binary();
         it.report(2, Report::Preflight { rollback_target }).unwrap();
     }));
+}
+
+#[test]
+fn allowed_drift_pauses_if_the_running_binary_is_unknown() {
+    let mut cluster = TestCluster::staging(3, Strategy::default());
+    cluster.state.head.version = Cluster::FOURTH;
+    cluster.plan().strategy.allow_drift = true;
+    cluster.node(2).database.digest = None;
+    let detail = "another file".to_owned();
+    let notice = Report::Noticed(Notice::ExternalChange { detail });
+    cluster.report(2, notice).unwrap();
+    assert!(matches!(cluster.status(), PlanStatus::Paused { .. }));
 }

@@ -61,7 +61,8 @@ impl Apply for Observation {
         // Every report refreshes the database's status. The rest depends on its kind.
         let plan = node.intent.as_ref().map(|intent| intent.plan);
         let awaits_result = node.result.is_none();
-        let runs_same_binary = node.database.digest == observation.database.digest;
+        let running = observation.database.digest;
+        let runs_same_binary = running.is_some() && running == node.database.digest;
         let node = state.node_mut(&observation.node)?;
         node.sequence = observation.sequence;
         node.database = observation.database.clone();
@@ -279,10 +280,10 @@ fn clear_allowed_drift(
 
 /// Returns whether the plan's `allow_drift` takes the place of `node accept`.
 fn accepts_drift(state: &State, plan: &Plan) -> bool {
-    // A rollback plan only inherits the flag from its update.
+    // A rollback plan only inherits the flag from its update, and a drain installs nothing.
     state.head.version >= Cluster::FOURTH
         && plan.strategy.allow_drift
-        && plan.kind != Kind::Rollback
+        && matches!(plan.kind, Kind::Update | Kind::Restart)
 }
 
 /// Returns whether the plan's `allow_drift` covers a change that the node reports now.
