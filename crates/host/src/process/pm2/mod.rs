@@ -5,10 +5,10 @@
 //! Otherwise `pm2` would start a new daemon, along with every process saved there.
 
 mod advice;
+mod daemon;
 pub(super) mod dump;
 mod rpc;
 
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -19,6 +19,8 @@ use tokio::process::Command;
 
 use self::advice::DRAIN_FIRST;
 pub use self::advice::pm2_shell_command;
+pub(crate) use self::daemon::is_pm2;
+use self::daemon::pm2_daemon;
 use super::external::{ServiceBackend, ServiceState, ServiceStatus, run, run_unchecked};
 use super::launch_inputs::LaunchInputs;
 use super::relocation::Relocation;
@@ -26,7 +28,7 @@ use super::{Error, proc};
 use crate::installation::install::Install;
 use crate::storage::files;
 use crate::system::session;
-use crate::system::session::{Owner, ResourceLimits};
+use crate::system::session::ResourceLimits;
 
 /// Running `pm2` costs a large fraction of a CPU second, so its status is cached for a long time.
 /// In between, the process is checked through `/proc`.
@@ -42,13 +44,6 @@ pub struct Pm2 {
     name: String,
     /// The `PM2_HOME` directory.
     home: PathBuf,
-}
-
-/// A running PM2 daemon, with the user and `PATH` to run `pm2` with.
-struct Pm2Daemon {
-    pid: u32,
-    owner: Owner,
-    path: String,
 }
 
 /// One entry in the output of `pm2 jlist`.
@@ -267,48 +262,6 @@ impl ProcessEntry {
             is_start_pending: false,
             setup_failure: None,
         }
-    }
-}
-
-/// Finds the PM2 daemon for `home`, or returns `None` if none is running. Blocking.
-fn pm2_daemon(home: &Path) -> Option<Pm2Daemon> {
-    let file = home.join("pm2.pid");
-    let pid = std::fs::read_to_string(&file).ok()?.trim().parse().ok()?;
-    if !is_pm2(pid) {
-        return None;
-    }
-    let (owner, _) = proc::owner_and_file_limit(pid)?;
-    // Without this check, a user who can write the PID file could name a root process and have
-    // their own program run as root.
-    if std::fs::metadata(&file).ok()?.uid() != owner.user {
-        return None;
-    }
-    let path = proc::environment(pid)?.remove("PATH")?;
-    Some(Pm2Daemon { pid, owner, path })
-}
-
-/// Recognizes the PM2 daemon by its process title, such as `PM2 v5.3.0: God Daemon (/srv/.pm2)`.
-pub(crate) fn is_pm2(pid: u32) -> bool {
-    let words = proc::command_line(pid).unwrap_or_default();
-    words
-        .first()
-        .is_some_and(|title| title.starts_with("PM2 v"))
-}
-
-impl Pm2Daemon {
-    /// Finds the `pm2` program on the daemon's `PATH`, or else next to its Node.js binary.
-    fn find_cli(&self) -> Option<PathBuf> {
-        let next_to_node = proc::executable_path(self.pid).and_then(|node| {
-            let directory = node.parent()?;
-            Some(directory.join("pm2"))
-        });
-        let on_path = self
-            .path
-            .split(':')
-            .map(|directory| Path::new(directory).join("pm2"));
-        on_path
-            .chain(next_to_node)
-            .find(|program| program.is_file())
     }
 }
 

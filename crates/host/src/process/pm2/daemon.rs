@@ -1,0 +1,98 @@
+//! Finds the PM2 daemon of a home directory, and the user to run `pm2` as. All functions block.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Mode, OFlags};
+
+use crate::process::proc;
+use crate::system::session::Owner;
+
+const PID_FILE_BYTES_MAX: u64 = 32;
+
+/// A running PM2 daemon, with the user and `PATH` to run `pm2` with.
+pub(super) struct Pm2Daemon {
+    pub pid: u32,
+    pub owner: Owner,
+    pub path: String,
+}
+
+/// Finds the PM2 daemon for `home`, or returns `None` if none is running.
+///
+/// `pm2` loads code from around its home. It therefore runs as a user only if that user wrote the
+/// PID file, and no other user except root owns a part of the path.
+pub(super) fn pm2_daemon(home: &Path) -> Option<Pm2Daemon> {
+    let (pid, author) = read_pid_file(home)?;
+    let (owner, _) = proc::owner_and_file_limit(pid)?;
+    if !is_pm2(pid) || author != owner.user || !is_controlled_by(home, owner.user) {
+        return None;
+    }
+    let path = proc::environment(pid)?.remove("PATH")?;
+    Some(Pm2Daemon { pid, owner, path })
+}
+
+/// Returns the PID and the file's owner. A link of either kind would have another file's owner.
+fn read_pid_file(home: &Path) -> Option<(u32, u32)> {
+    let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = File::from(rustix::fs::open(home.join("pm2.pid"), flags, Mode::empty()).ok()?);
+    let metadata = file.metadata().ok();
+    let metadata = metadata.filter(|it| it.is_file() && it.nlink() == 1)?;
+    let text = io::read_to_string(file.take(PID_FILE_BYTES_MAX)).ok()?;
+    Some((text.trim().parse().ok()?, metadata.uid()))
+}
+
+/// Whether `user` or root owns every directory and link on the way to `home`.
+fn is_controlled_by(home: &Path, user: u32) -> bool {
+    home.canonicalize().is_ok_and(|resolved| {
+        let mut parts = home.ancestors().chain(resolved.ancestors());
+        parts.all(|part| fs::symlink_metadata(part).is_ok_and(|it| [0, user].contains(&it.uid())))
+    })
+}
+
+/// Recognizes the PM2 daemon by its process title, such as `PM2 v5.3.0: God Daemon (/srv/.pm2)`.
+pub(crate) fn is_pm2(pid: u32) -> bool {
+    let words = proc::command_line(pid).unwrap_or_default();
+    words
+        .first()
+        .is_some_and(|title| title.starts_with("PM2 v"))
+}
+
+impl Pm2Daemon {
+    /// Finds the `pm2` program on the daemon's `PATH`, or else next to its Node.js binary.
+    pub fn find_cli(&self) -> Option<PathBuf> {
+        let next_to_node = proc::executable_path(self.pid).and_then(|node| {
+            let directory = node.parent()?;
+            Some(directory.join("pm2"))
+        });
+        let on_path = self
+            .path
+            .split(':')
+            .map(|directory| Path::new(directory).join("pm2"));
+        on_path
+            .chain(next_to_node)
+            .find(|program| program.is_file())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pid_file_must_be_a_plain_file() {
+        let home = tempfile::tempdir().unwrap();
+        let [path, other] = ["pm2.pid", "other"].map(|name| home.path().join(name));
+        fs::write(&other, "7").unwrap();
+        for link in [std::os::unix::fs::symlink, fs::hard_link] {
+            link(&other, &path).unwrap();
+            assert_eq!(read_pid_file(home.path()), None);
+            fs::remove_file(&path).unwrap();
+        }
+        rustix::fs::mkfifoat(rustix::fs::CWD, &path, Mode::RWXU).unwrap();
+        assert_eq!(read_pid_file(home.path()), None);
+        fs::rename(&other, &path).unwrap();
+        assert_eq!(read_pid_file(home.path()).unwrap().0, 7);
+    }
+}
