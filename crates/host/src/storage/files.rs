@@ -69,19 +69,27 @@ pub(crate) fn errno_context(
 /// full.
 pub fn write_durably(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error> {
     let temporary = sibling_path(path, ".", ".writing");
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(mode)
-        .open(&temporary)
-        .map_err(io_context("create", &temporary))?;
+    let mut file = create_exclusive(&temporary, mode).map_err(io_context("create", &temporary))?;
     file.write_all(bytes)
         .map_err(io_context("write", &temporary))?;
     fail_point("files.written");
     file.sync_all().map_err(io_context("sync", &temporary))?;
     fail_point("files.synced");
     rename_durably(&temporary, path)
+}
+
+/// Creates an empty file in place of whatever has that name. It never writes through an existing
+/// entry, which another user may have made a link to any file.
+pub(crate) fn create_exclusive(path: &Path, mode: u32) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).create_new(true).mode(mode);
+    match options.open(path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            fs::remove_file(path)?;
+            options.open(path)
+        }
+        created => created,
+    }
 }
 
 /// Renames a file and syncs the directory of `to`. The directory of `from` is not synced if it is a
@@ -243,6 +251,20 @@ mod tests {
         let mode = fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn durable_write_follows_no_link_at_its_temporary_name() {
+        let directory = tempfile::tempdir().unwrap();
+        let [path, temporary, other] =
+            ["file", ".file.writing", "other"].map(|name| directory.path().join(name));
+        fs::write(&other, "untouched").unwrap();
+        for link in [std::os::unix::fs::symlink, fs::hard_link] {
+            link(&other, &temporary).unwrap();
+            write_durably(&path, b"new", 0o600).unwrap();
+            assert_eq!(fs::read_to_string(&other).unwrap(), "untouched");
+            assert_eq!(fs::read_to_string(&path).unwrap(), "new");
+        }
     }
 
     #[test]
