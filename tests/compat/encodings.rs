@@ -32,7 +32,7 @@ use serde_json::{Map, Value, json};
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/encodings.json");
 const ME: MemberId = MemberId(1);
 /// The newest cluster version that a release supports.
-const RELEASED_VERSION: Cluster = Cluster(3);
+const RELEASED_VERSION: Cluster = Cluster(4);
 /// The stored names of that release's commands. Extend this list only when you record a release.
 const RELEASED_COMMANDS: &str = "
     AbortSnapshot AcceptPermit AcknowledgeLoss AdvanceAuthority AdvanceEpoch ApprovePlan
