@@ -21,6 +21,7 @@ mod web_page;
 mod outage_clients;
 mod roll_tracker;
 
+mod adopt_names;
 mod balancers;
 mod cutover;
 mod data_loss;
