@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::process::Output;
 use std::sync::Arc;
 
+use aegis_updates_host::copies::store_paths;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
@@ -285,9 +286,7 @@ async fn rollback_detects_a_change_that_keeps_the_count() {
     );
     assert_eq!(read_documents(&cluster), [DOCUMENTS; 3]);
     // The discarded data is kept as the next copy, which an operator can bring back or delete.
-    let newer = cluster.hosts[1]
-        .database_dir()
-        .join(".aegis-updates-copies/c-2/documents/items");
+    let newer = store_paths(&cluster.hosts[1].database_dir())[0].join("c-2/documents/items");
     assert_eq!(fs::read_to_string(&newer).unwrap(), edited);
     let run = async |words: &[&str]| run_cli(&cluster, "n1", &[&["--yes"], words].concat()).await;
     assert_output(

@@ -5,6 +5,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 
 use aegis_updates_api::summary::Summary;
+use aegis_updates_host::copies::store_paths;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::stage;
@@ -135,7 +136,7 @@ async fn rollback_fails_if_its_copy_is_deleted_meanwhile() {
             start_lock.exists().then_some(())
         })
         .await;
-        std::fs::remove_dir_all(host.database_dir().join(".aegis-updates-copies")).unwrap();
+        std::fs::remove_dir_all(&store_paths(&host.database_dir())[0]).unwrap();
     };
     let rollback = run_cli(&cluster, "n1", &["--yes", "rollback"]);
     let (refused, ()) = tokio::join!(rollback, delete_during_stop);

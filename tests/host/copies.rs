@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::copy::{CopyId, CopyKind};
-use aegis_updates_host::copies::{DataDir, SavedFiles, Store};
+use aegis_updates_host::copies::{DataDir, OwnFiles, SavedFiles, Store, StoreNote, store_paths};
 use aegis_updates_testbed::support::prerequisites::require_root;
 
 const NOBODY: u32 = 65534;
@@ -62,6 +62,24 @@ impl Fixture {
 
     fn data(&self) -> DataDir {
         DataDir::open(&self.path("data"), None).unwrap()
+    }
+
+    fn store(&self) -> Store {
+        Store::create(&self.data(), &self.path("daemon")).unwrap()
+    }
+
+    /// Saves a copy, and returns the path of its store.
+    fn save(&self, name: &str) -> PathBuf {
+        let label = (CopyKind::BeforeUpdate, None);
+        self.store()
+            .save(&self.data(), &id(name), label, || true)
+            .unwrap();
+        store_paths(&self.path("data")).remove(0)
+    }
+
+    fn copy_ids(&self, data_dir: &str) -> Vec<CopyId> {
+        let copies = Store::open(&self.path(data_dir)).unwrap().list().unwrap();
+        copies.into_iter().map(|copy| copy.id).collect()
     }
 
     fn copy(&self) -> SavedFiles {
@@ -170,14 +188,14 @@ fn id(text: &str) -> CopyId {
 fn saved_copy_is_never_replaced_and_is_out_of_the_users_reach() {
     let fixture = Fixture::new();
     let (data, label) = (fixture.data(), (CopyKind::BeforeUpdate, None));
-    let store = Store::create(&data).unwrap();
+    let store = fixture.store();
     assert!(store.save(&data, &id("c-1"), label, || false).is_err());
     assert!(store.list().unwrap().is_empty());
     store.save(&data, &id("c-1"), label, || true).unwrap();
     fixture.write("data/keys", "damaged");
     store.save(&data, &id("c-1"), label, || true).unwrap();
-    let saved = Path::new(".aegis-updates-copies/c-1/keys");
-    assert_eq!(fs::read_to_string(data.path().join(saved)).unwrap(), "old");
+    let saved = &store_paths(data.path())[0].join("c-1/keys");
+    assert_eq!(fs::read_to_string(saved).unwrap(), "old");
     assert_eq!(data.open_file(saved).is_err(), is_root());
     assert_eq!(store.list().unwrap()[0].bytes, 6);
     store.delete(&id("c-1")).unwrap();
@@ -185,20 +203,93 @@ fn saved_copy_is_never_replaced_and_is_out_of_the_users_reach() {
 }
 
 #[test]
-fn store_that_the_user_substituted_is_rejected() {
+fn store_that_the_user_substituted_is_ignored() {
     let fixture = Fixture::new();
     fixture.private_directory();
     fixture.link("data/.aegis-updates-copies", "private");
-    assert!(Store::create(&fixture.data()).is_err());
+    fixture.save("c-1");
+    assert_eq!(fixture.copy_ids("data"), [id("c-1")]);
+    assert_eq!(fixture.path("private").read_dir().unwrap().count(), 1);
 }
 
 #[test]
 #[ignore = "needs root: cargo xtask test --real"]
-fn store_that_the_user_owns_is_rejected() {
+fn store_that_the_user_owns_is_set_aside() {
     require_root();
     let fixture = Fixture::new();
     fixture.write("data/.aegis-updates-copies/c-1/keys", "forged");
-    assert!(Store::open(&fixture.path("data")).is_err());
+    let first = fixture.save("c-2");
+    lchown(&first, Some(NOBODY), None).unwrap();
+    fixture.save("c-3");
+    assert_eq!(fixture.copy_ids("data"), [id("c-3")]);
+    let exposed = [fixture.path("data/.aegis-updates-copies"), first.clone()];
+    assert_eq!(
+        fixture.store().notes().unwrap(),
+        exposed.map(StoreNote::Exposed)
+    );
+    lchown(&first, Some(0), None).unwrap();
+    assert_eq!(fixture.copy_ids("data"), [id("c-2"), id("c-3")]);
+}
+
+#[test]
+fn store_is_outside_the_parent_of_the_data_and_only_exists_with_a_copy() {
+    let fixture = Fixture::new();
+    fixture.write("aegis/nodes/9090/keys", "old");
+    fixture.link("data", "aegis/nodes/9090");
+    drop(fixture.store());
+    assert_eq!(fixture.root.path().read_dir().unwrap().count(), 2);
+    assert_eq!(fixture.save("c-1").parent(), Some(fixture.root.path()));
+    assert_eq!(fixture.store().notes().unwrap(), []);
+}
+
+#[test]
+fn copies_follow_their_directory_and_not_its_path() {
+    let fixture = Fixture::new();
+    let store = fixture.save("c-1");
+    let birth = |name| fixture.path(name).metadata().unwrap().created().unwrap();
+    fs::rename(fixture.path("data"), fixture.path("moved")).unwrap();
+    fixture.write("data/keys", "unrelated");
+    // The kernel's file times advance only every few milliseconds.
+    while birth("data") == birth("moved") {
+        fs::remove_dir_all(fixture.path("data")).unwrap();
+        fixture.write("data/keys", "unrelated");
+    }
+    assert_eq!(fixture.copy_ids("moved"), [id("c-1")]);
+    assert_eq!(fixture.copy_ids("data"), []);
+    assert_eq!(
+        fixture.store().notes().unwrap(),
+        [StoreNote::Orphaned(store)]
+    );
+}
+
+#[test]
+fn binary_and_its_companions_are_neither_copied_nor_restored() {
+    for directory in ["data", "data/bin"] {
+        let fixture = Fixture::new();
+        let names = [
+            "db",
+            "db.locked-by-aegis-updates",
+            ".db.aegis-updates-new",
+            "db.conf",
+        ];
+        let [binary, lock, prepared, settings] = names.map(|name| format!("{directory}/{name}"));
+        for name in [&binary, &lock, &settings] {
+            fixture.write(name, "old");
+        }
+        // Earlier releases copied these files.
+        let saved = fixture.copy();
+        fs::remove_file(fixture.path(&lock)).unwrap();
+        for name in [&binary, &prepared, &settings] {
+            fixture.write(name, "new");
+        }
+        let own = OwnFiles::new(&fixture.path("data"), [&*fixture.path(&binary)]);
+        let data = fixture.data().without(own);
+        data.restore(&saved, &|_| true).unwrap();
+        let contents =
+            [binary, lock, prepared, settings].map(|it| fixture.read(&it).unwrap_or_default());
+        assert_eq!(contents, ["new", "", "new", "old"]);
+        assert_eq!(data.copy_to(&fixture.path("second")).unwrap().bytes, 9);
+    }
 }
 
 #[test]
@@ -216,10 +307,12 @@ fn copies_of_stored_format_2_are_listed_and_restored() {
         fs::write(path, "saved").unwrap();
     }
     let data = fixture.data();
-    let store = Store::create(&data).unwrap();
+    let store = fixture.store();
     assert_eq!(fixture.read("data/graph").unwrap(), "saved");
     let copies = store.list().unwrap();
     assert_eq!(copies.len(), 3);
+    // Both stores have left the data directory.
+    assert_eq!(data.path().read_dir().unwrap().count(), 3);
     for label in [
         (CopyKind::BeforeUpdate, Some(binary)),
         (CopyKind::WholeDirectory, Some(binary)),

@@ -104,7 +104,11 @@ async fn rollback_ignores_the_copy_of_an_earlier_release() {
     let (directory, port) = (tempfile::tempdir().unwrap(), Port::lease().unwrap());
     let (root, binary) = (directory.path(), Digest::of(b"old"));
     fs::create_dir_all(root.join(format!("data/.aegis-updates/p-1-{binary}/log"))).unwrap();
-    Store::create(&DataDir::open(&root.join("data"), None).unwrap()).unwrap();
+    Store::create(
+        &DataDir::open(&root.join("data"), None).unwrap(),
+        &root.join("daemon"),
+    )
+    .unwrap();
     let protector = |settings| protector(root, &port, settings);
     let probe = json!({ "url": format!("http://{}/", port.address()) });
     let standalone = protector(json!({ "health": probe }));

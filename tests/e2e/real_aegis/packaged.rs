@@ -175,7 +175,7 @@ async fn roll_and_rollback() {
     );
     // Kill a daemon at three points: while it tries the release on a copy of the data, between the
     // binary swap and the start, and while writes are stored for replay.
-    kill_daemon_at(lab, &["var/lib/aegis/.aegis-updates-copies/scratch"]).await;
+    kill_daemon_at(lab, &["var/lib/*/scratch"]).await;
     kill_daemon_at(lab, &["opt/aegis/aegis-server.locked-by-aegis-updates"]).await;
     kill_daemon_at(
         lab,

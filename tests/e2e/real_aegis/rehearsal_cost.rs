@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use aegis_updates_host::copies::store_paths;
 use aegis_updates_testbed::ports::Port;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::run_cli;
@@ -49,13 +50,18 @@ async fn measure() {
             &release.sha256,
         ];
         let arguments = [&preview[..], &PREVIEW_FLAGS].concat();
-        let copies = host.database_dir().join(".aegis-updates-copies");
+        let copied_bytes = || {
+            store_paths(&host.database_dir())
+                .iter()
+                .map(|it| disk_usage(it))
+                .sum::<u64>()
+        };
         let (started, mut peak_bytes) = (Instant::now(), 0);
         let mut rehearsal = std::pin::pin!(run_cli(&aegis.cluster, "n1", &arguments));
         let output = loop {
             tokio::select! {
                 output = &mut rehearsal => break output,
-                () = tokio::time::sleep(Duration::from_millis(50)) => peak_bytes = peak_bytes.max(disk_usage(&copies)),
+                () = tokio::time::sleep(Duration::from_millis(50)) => peak_bytes = peak_bytes.max(copied_bytes()),
             }
         };
         let (elapsed, baseline) = (started.elapsed().as_secs_f64(), baseline.as_secs_f64());

@@ -5,6 +5,7 @@
 
 use std::fs;
 
+use aegis_updates_host::copies::store_paths;
 use aegis_updates_testbed::load_balancer::LoadBalancer;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
@@ -115,9 +116,7 @@ async fn roll_and_rollback_lose_nothing_if_daemons_are_killed() {
     let traffic = aegis.traffic(&ALL_MODELS, 1000);
     assert_output(&aegis.roll(&["--detach"]).await, 0, &[]);
     // Kill a daemon while it tries the release on a copy of the data.
-    aegis
-        .kill_daemon_at(&["database-data/.aegis-updates-copies/scratch"])
-        .await;
+    aegis.kill_daemon_at(&["./*/scratch"]).await;
     // This file keeps the database from being started, and exists from the binary swap until the
     // daemon starts it.
     aegis
@@ -154,7 +153,7 @@ async fn roll_and_rollback_lose_nothing_if_daemons_are_killed() {
     leaks::assert_none(&aegis.cluster, &rolled_back).await;
     // No temporary copy of the data is left behind.
     for host in &aegis.cluster.hosts {
-        for copy in fs::read_dir(host.database_dir().join(".aegis-updates-copies")).unwrap() {
+        for copy in fs::read_dir(&store_paths(&host.database_dir())[0]).unwrap() {
             let name = copy.unwrap().file_name().into_string().unwrap();
             assert!(
                 name != "scratch" && !name.starts_with("converted-"),

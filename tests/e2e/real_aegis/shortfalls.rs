@@ -6,6 +6,7 @@ use std::fs;
 use std::process::Output;
 use std::time::UNIX_EPOCH;
 
+use aegis_updates_host::copies::store_paths;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_until;
 use serde_json::json;
@@ -196,12 +197,10 @@ async fn assert_renamed_table_is_reported(node: &Node, plan: &Output, version: &
     assert!(loss.contains(lost), "{loss}");
     let copies = node.run_json("node copies n1").await;
     let id = copies["copies"][0]["id"].as_str().expect("no copy is kept");
-    let tables = format!("data/.aegis-updates-copies/{id}/databases/default.json");
-    assert!(
-        fs::read_to_string(node.path(&tables))
-            .unwrap()
-            .contains(CUSTOMER)
-    );
+    let tables = store_paths(&node.path("data"))[0]
+        .join(id)
+        .join("databases/default.json");
+    assert!(fs::read_to_string(tables).unwrap().contains(CUSTOMER));
 }
 
 async fn assert_serves_without_quarantine(node: &Node, version: &str) {

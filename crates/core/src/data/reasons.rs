@@ -246,7 +246,7 @@ impl fmt::Display for Hold {
             ),
             Self::NothingToRestore { restorable } if restorable.is_empty() => f.write_str(
                 "--restore-copy needs a database that can count its data. Stop the database and copy the files \
-                 from `.aegis-updates-copies` in its data directory",
+                 back: see docs/runbooks/missing-data.md",
             ),
             Self::NothingToRestore { restorable } => write!(
                 f,

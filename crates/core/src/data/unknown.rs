@@ -3,6 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::copy::CopyId;
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Unknown {
     #[error("the database did not respond: {detail}")]
@@ -72,6 +74,12 @@ impl Unknown {
     pub fn sealed() -> Self {
         let detail = "the vault is sealed".to_owned();
         Self::BadResponse { detail }
+    }
+
+    pub fn missing_copy(copy: &CopyId) -> Self {
+        Self::unavailable(format!(
+            "copy {copy} was deleted, or set aside after a change of its owner"
+        ))
     }
 
     pub fn failed(detail: impl Into<String>) -> Self {

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use rustix::fs::{Access, AtFlags, CWD, OFlags, SeekFrom, XattrFlags, seek};
 
+use super::own_files::OwnFiles;
 use crate::binary::install::copy::{copy_contents, copy_unpaced};
 use crate::storage::files::{Error, io_context};
 use crate::system::session::{Owner, as_user};
@@ -33,6 +34,7 @@ pub struct DataDir {
     path: PathBuf,
     /// `None` if the database runs as this process's user.
     pub(super) owner: Option<Owner>,
+    pub(super) own_files: OwnFiles,
 }
 
 /// What a copy of the data directory found.
@@ -71,6 +73,7 @@ impl DataDir {
             handle,
             path: path.to_owned(),
             owner: owner.filter(|owner| is_root && owner.user != 0),
+            own_files: OwnFiles::default(),
         };
         // The path may itself be a link that the user made, to a directory that is not its own.
         directory.run("write to", Path::new("."), |path| {
@@ -79,12 +82,19 @@ impl DataDir {
         Ok(directory)
     }
 
+    /// Omits these files from every listing.
+    #[must_use]
+    pub fn without(self, own_files: OwnFiles) -> Self {
+        Self { own_files, ..self }
+    }
+
     /// Opens the files of a copy with this process's rights. The caller must follow no link in them.
-    pub(crate) fn open_copy(path: &Path) -> Result<Self, Error> {
+    pub(crate) fn open_copy(&self, path: &Path) -> Result<Self, Error> {
         Ok(Self {
             handle: open_directory(path).map_err(io_context("open", path))?,
             path: path.to_owned(),
             owner: None,
+            own_files: self.own_files.clone(),
         })
     }
 
@@ -130,7 +140,9 @@ impl DataDir {
 
     /// Lists a directory, without the entries that are not data.
     pub fn list(&self, directory: &Path) -> Result<BTreeSet<PathBuf>, Error> {
-        self.run("list", directory, |path| data_entries(path, directory))
+        let mut entries = self.run("list", directory, |path| data_entries(path, directory))?;
+        entries.retain(|entry| !self.own_files.contains(entry));
+        Ok(entries)
     }
 
     /// Returns the target of `entry` if it is a symbolic link.

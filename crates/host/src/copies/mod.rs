@@ -1,14 +1,19 @@
 //! Copies of the database's data directory: for rehearsals, for rollbacks and for `--back-up-data`.
 //!
 //! `data_dir` reads the live data and `restore` writes it, both with the rights of the database's
-//! user. `store` keeps the copies out of that user's reach. The core's `data` module decides which
-//! copies are made, restored and deleted.
+//! user. `store` keeps the copies out of that user's reach, in a directory that `placement` chooses.
+//! The core's `data` module decides which copies are made, restored and deleted.
 
 mod data_dir;
+mod own_files;
+mod placement;
 mod restore;
+pub(crate) mod room;
 mod store;
 
 pub use self::data_dir::DataDir;
 pub(crate) use self::data_dir::{check_depth, data_entries};
+pub use self::own_files::OwnFiles;
+pub use self::placement::store_paths;
 pub use self::restore::SavedFiles;
-pub use self::store::{EXPORT, SCRATCH, Store};
+pub use self::store::{EXPORT, SCRATCH, Store, StoreNote};

@@ -86,6 +86,7 @@ impl Walk<'_> {
         let mut saved = BTreeSet::new();
         if is_saved {
             saved = data_entries(&path, entry).map_err(io_context("list", &path))?;
+            saved.retain(|entry| !self.live.own_files.contains(entry));
         }
         // Surplus entries come first, which frees their space.
         if is_live {

@@ -1,14 +1,13 @@
-//! The directory that holds the copies. It is inside the data directory, so that reflinks work, and
-//! only this process's user can enter it. All functions here block.
+//! The directories that hold the copies. Only this process's user can enter them. All functions
+//! here block.
 //!
 //! ```text
-//! DATA_DIR/.aegis-updates-copies/
+//! STORE/
 //!     ID/        a complete copy, with a manifest. It is never changed
 //!     scratch/   the copy for a trial, or one that is being made or deleted
 //! ```
 //!
-//! Copies of stored format 2 have no manifest, so their names describe them. Those of
-//! `--back-up-data` are in `DATA_DIR/.aegis-updates/`.
+//! Copies of stored format 2 have no manifest, so their names describe them.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -17,21 +16,18 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::copy::{CopyId, CopyInfo, CopyKind};
-use rustix::fs::{Mode, OFlags};
-use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use super::data_dir::{
     Copied, DataDir, Links, copy_attributes, data_entries, open_directory, path_of,
 };
+use super::placement::{Directory, Found, Placement};
 use super::restore::{SavedFiles, remove};
 use crate::binary::install::copy::copy_contents;
 use crate::storage::files::{self, Error, errno_context, io_context};
 use crate::storage::json_file;
 
-const DIRECTORY: &str = ".aegis-updates-copies";
-const FORMAT_2_DIRECTORY: &str = ".aegis-updates";
-/// In that directory, a copy whose files were being moved back into place.
+/// In stored format 2, a copy whose files were being moved back into place.
 const FORMAT_2_RESTORING: &str = "going-back";
 const MANIFEST: &str = ".aegis-updates-copy.json";
 pub const SCRATCH: &str = "scratch";
@@ -47,83 +43,130 @@ struct Manifest {
     links: Links,
 }
 
-/// The copies of one data directory. They are reached through open handles, because the database's
-/// user can rename or replace their directory at any time.
+/// Something that an operator should know about a store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum StoreNote {
+    #[error("copies cannot be kept outside this data directory; exclude {} from backups and from `chown -R`", .0.display())]
+    Inside(PathBuf),
+    #[error(
+        "the copies in {} are set aside, because another user can write there. Delete that directory or, if you \
+         trust its content, give it back to the daemon's user with mode 0700", .0.display()
+    )]
+    Exposed(PathBuf),
+    #[error(
+        "the copies in {} are set aside, because the data directory was replaced. Delete that directory if you no \
+         longer need them", .0.display()
+    )]
+    Orphaned(PathBuf),
+}
+
+/// The copies of one data directory.
 pub struct Store {
     data_dir: PathBuf,
-    current: Option<File>,
-    format_2: Option<File>,
+    found: Found,
+    is_writable: bool,
+}
+
+impl Drop for Store {
+    /// Removes the empty directories, so that a rehearsal leaves nothing behind.
+    fn drop(&mut self) {
+        for directory in self.found.usable.iter().filter(|_| self.is_writable) {
+            let _ = fs::remove_dir(directory.entry());
+        }
+    }
 }
 
 impl Store {
     /// Opens the store for listing. It does not have to exist.
     pub fn open(data_dir: &Path) -> Result<Self, Error> {
-        let parent = open_directory(data_dir).map_err(io_context("open", data_dir))?;
-        Self::open_in(&parent, data_dir)
+        let handle = open_directory(data_dir).map_err(io_context("open", data_dir))?;
+        Ok(Self {
+            data_dir: data_dir.to_owned(),
+            found: Placement::new(data_dir, Some(&handle)).find()?,
+            is_writable: false,
+        })
     }
 
-    /// Opens the store for changes, and creates it if necessary.
-    pub fn create(data: &DataDir) -> Result<Self, Error> {
-        let path = data.path().join(DIRECTORY);
-        match rustix::fs::mkdirat(data.handle(), DIRECTORY, Mode::RWXU) {
-            Ok(()) | Err(Errno::EXIST) => {}
-            Err(errno) => return Err(errno_context("create", &path)(errno)),
-        }
-        let store = Self::open_in(data.handle(), data.path())?;
-        for directory in store.current.iter().chain(&store.format_2) {
-            let private = directory.set_permissions(Permissions::from_mode(0o700));
-            private.map_err(io_context("set the mode of", &path))?;
+    /// Opens the store for changes, and creates it if necessary. `daemon_dir` is `node.data_dir`.
+    pub fn create(data: &DataDir, daemon_dir: &Path) -> Result<Self, Error> {
+        let placement = Placement::new(data.path(), Some(data.handle()));
+        let mut store = Self {
+            data_dir: data.path().to_owned(),
+            found: placement.find()?,
+            is_writable: true,
+        };
+        for Directory { handle, path, .. } in &store.found.usable {
+            let private = handle.set_permissions(Permissions::from_mode(0o700));
+            private.map_err(io_context("set the mode of", path))?;
         }
         store.finish_format_2_restore(data)?;
+        placement.establish(&store.found.usable, daemon_dir)?;
+        store.found = placement.find()?;
         Ok(store)
     }
 
-    fn open_in(parent: &File, data_dir: &Path) -> Result<Self, Error> {
-        let open = |name: &str| {
-            let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            let directory = match rustix::fs::openat(parent, name, flags, Mode::empty()) {
-                Ok(directory) => File::from(directory),
-                Err(Errno::NOENT) => return Ok(None),
-                Err(errno) => return Err(errno.into()),
-            };
-            let (owner, own_user) = (directory.metadata()?.uid(), rustix::process::geteuid());
-            if owner == own_user.as_raw() {
-                return Ok(Some(directory));
-            }
-            Err(io::Error::other(format!(
-                "it belongs to user {owner}. If you changed its owner, give it back to user {}; otherwise delete it",
-                own_user.as_raw()
-            )))
-        };
-        let open = |name| open(name).map_err(io_context("open", &data_dir.join(name)));
-        Ok(Self {
-            data_dir: data_dir.to_owned(),
-            current: open(DIRECTORY)?,
-            format_2: open(FORMAT_2_DIRECTORY)?,
-        })
+    fn current(&self) -> Result<&Directory, Error> {
+        let missing =
+            || io_context("find the copies of", &self.data_dir)(io::ErrorKind::NotFound.into());
+        self.found.usable.first().ok_or_else(missing)
+    }
+
+    fn roots(&self) -> impl Iterator<Item = PathBuf> {
+        self.found.usable.iter().map(|it| path_of(&it.handle))
     }
 
     /// Returns a path that leads to the store, in this process and in a child that it starts there.
     pub fn root(&self) -> Result<PathBuf, Error> {
-        let root = self.current.as_ref().map(path_of);
-        root.ok_or_else(|| self.not_found(""))
+        Ok(path_of(&self.current()?.handle))
     }
 
-    /// Whether `create` has a restore of stored format 2 to finish.
-    pub fn has_unfinished_restore(&self) -> bool {
-        let directory = self.format_2.as_ref().map(path_of);
-        directory.is_some_and(|directory| directory.join(FORMAT_2_RESTORING).exists())
+    /// Opens the directory that holds the store, and those of the other nodes on this disk.
+    pub(crate) fn open_parent(&self) -> Result<File, Error> {
+        let Directory { parent, path, .. } = self.current()?;
+        open_directory(&path_of(parent)).map_err(io_context("open", files::parent(path)))
+    }
+
+    pub(crate) fn is_in_data_dir(&self) -> bool {
+        self.found.usable.iter().any(|it| it.is_inside)
+    }
+
+    /// Names the stores that are set aside, and a new one in the data directory.
+    pub fn notes(&self) -> Result<Vec<StoreNote>, Error> {
+        let current = self.current()?;
+        let is_new = current.is_inside && self.list()?.is_empty();
+        let mut notes = Vec::from_iter(is_new.then(|| StoreNote::Inside(current.path.clone())));
+        notes.extend(self.found.exposed.iter().cloned().map(StoreNote::Exposed));
+        notes.extend(self.found.orphaned.iter().cloned().map(StoreNote::Orphaned));
+        Ok(notes)
+    }
+
+    /// Names a store that another user can write to, if it has a `--back-up-data` copy of `binary`.
+    pub(crate) fn exposed_copy_of(&self, binary: Digest) -> Option<StoreNote> {
+        let is_copy = |entry: fs::DirEntry| {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            name.starts_with("p-") && name.ends_with(&binary.to_string())
+        };
+        let has_copy =
+            |path: &&PathBuf| fs::read_dir(path).is_ok_and(|it| it.flatten().any(is_copy));
+        self.found
+            .exposed
+            .iter()
+            .find(has_copy)
+            .cloned()
+            .map(StoreNote::Exposed)
+    }
+
+    /// Returns the restore of stored format 2 that `create` has to finish.
+    pub(crate) fn unfinished_restore(&self) -> Option<PathBuf> {
+        let directory = self.found.usable.iter().find(|it| it.is_format_2())?;
+        Some(path_of(&directory.handle).join(FORMAT_2_RESTORING)).filter(|it| it.exists())
     }
 
     fn finish_format_2_restore(&self, data: &DataDir) -> Result<(), Error> {
-        let Some(directory) = self
-            .format_2
-            .as_ref()
-            .filter(|_| self.has_unfinished_restore())
-        else {
+        let Some(restoring) = self.unfinished_restore() else {
             return Ok(());
         };
-        let restoring = path_of(directory).join(FORMAT_2_RESTORING);
         for entry in files::entries(&restoring)? {
             let name = entry.file_name().unwrap_or_default();
             files::rename_durably(&entry, &path_of(data.handle()).join(name))?;
@@ -134,8 +177,8 @@ impl Store {
     /// Lists the copies, oldest first.
     pub fn list(&self) -> Result<Vec<CopyInfo>, Error> {
         let mut copies = Vec::new();
-        for directory in self.current.iter().chain(&self.format_2) {
-            for path in files::entries(&path_of(directory))? {
+        for root in self.roots() {
+            for path in files::entries(&root)? {
                 let name = path.file_name().unwrap_or_default().to_string_lossy();
                 let id = name.parse().ok().filter(|_| name != SCRATCH);
                 match id.map(|id| describe(id, &path)) {
@@ -146,17 +189,18 @@ impl Store {
             }
         }
         copies.sort_by_key(CopyInfo::age_order);
+        // A store that was moving may have been found twice.
+        copies.dedup();
         Ok(copies)
     }
 
     fn find(&self, id: &CopyId) -> Option<PathBuf> {
-        let directories = self.current.iter().chain(&self.format_2);
-        let mut paths = directories.map(|directory| path_of(directory).join(id.as_str()));
+        let mut paths = self.roots().map(|root| root.join(id.as_str()));
         paths.find(|path| path.exists() && id.as_str() != SCRATCH)
     }
 
     pub fn files_of(&self, id: &CopyId) -> Result<SavedFiles, Error> {
-        let directory = self.find(id).ok_or_else(|| self.not_found(id.as_str()))?;
+        let directory = self.find(id).ok_or_else(|| self.not_found(id))?;
         let manifest: Option<Manifest> = json_file::read(&directory.join(MANIFEST))?;
         // A converted model goes wherever the live links lead.
         let manifest = manifest.filter(|it| it.kind != CopyKind::Converted);
@@ -259,8 +303,10 @@ impl Store {
     }
 
     pub fn remove_scratch(&self) -> Result<(), Error> {
-        for name in [SCRATCH, EXPORT] {
-            let path = self.root()?.join(name);
+        for path in self
+            .roots()
+            .flat_map(|it| [it.join(SCRATCH), it.join(EXPORT)])
+        {
             remove(&path).map_err(|error| self.named(io_context("remove", &path)(error)))?;
         }
         Ok(())
@@ -269,27 +315,20 @@ impl Store {
     /// Deletes a copy. It is renamed first, so that a crash cannot leave a part of it listed.
     pub fn delete(&self, id: &CopyId) -> Result<(), Error> {
         if let Some(path) = self.find(id) {
-            self.with_scratch(|scratch| files::rename_durably(&path, scratch))?;
+            self.with_scratch(|_| files::rename_durably(&path, &path.with_file_name(SCRATCH)))?;
         }
         self.remove_scratch()
     }
 
-    fn not_found(&self, name: &str) -> Error {
-        let path = self.data_dir.join(DIRECTORY).join(name);
-        io_context("find", &path)(io::ErrorKind::NotFound.into())
+    fn not_found(&self, id: &CopyId) -> Error {
+        io_context("find copy", Path::new(id.as_str()))(io::ErrorKind::NotFound.into())
     }
 
     /// Replaces the handle's path in an error with the one that an operator knows.
     fn named(&self, mut error: Error) -> Error {
-        for (handle, name) in [
-            (&self.current, DIRECTORY),
-            (&self.format_2, FORMAT_2_DIRECTORY),
-        ] {
-            if let Some(Ok(rest)) = handle
-                .as_ref()
-                .map(|it| error.path.strip_prefix(path_of(it)))
-            {
-                error.path = self.data_dir.join(name).join(rest);
+        for Directory { handle, path, .. } in &self.found.usable {
+            if let Ok(rest) = error.path.strip_prefix(path_of(handle)) {
+                error.path = path.join(rest);
             }
         }
         error

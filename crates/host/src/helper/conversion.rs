@@ -9,9 +9,10 @@ use aegis_updates_core::data::facts::Conversion;
 use aegis_updates_core::data::reading::Reading;
 use aegis_updates_core::data::unknown::Unknown;
 
-use super::file_jobs::{Location, check_room, check_room_with};
+use super::file_jobs::Location;
 use crate::adapter::Adapter;
 use crate::binary::install::copy::copy_contents;
+use crate::copies::room::{check_room, reserve_scratch};
 use crate::copies::{DataDir, EXPORT, Store};
 use crate::storage::files::{io_context, io_failure};
 
@@ -23,8 +24,8 @@ pub async fn run(
     is_wanted: impl Fn() -> bool,
 ) -> Result<Reading, Unknown> {
     let data = location.open()?;
-    let store = Store::create(&data).map_err(io_failure)?;
-    check_room(&data, &store, 1)?;
+    let store = location.store(&data)?;
+    let _room = reserve_scratch(&data, &store, false, &is_wanted)?;
     let convert = async {
         let scratch = store.empty_scratch().map_err(io_failure)?;
         let reading = export(conversion, adapter, &data, &scratch).await?;
@@ -94,5 +95,5 @@ pub async fn export(
 /// replaces and to restore this copy, which is larger than the compressed files.
 pub fn keep(conversion: &Conversion, data: &DataDir, store: &Store) -> Result<(), Unknown> {
     let saved = store.save_export(data, &conversion.copy, &conversion.model);
-    check_room_with(data, store, 1, saved.map_err(io_failure)?)
+    check_room(data, store, 1, saved.map_err(io_failure)?)
 }

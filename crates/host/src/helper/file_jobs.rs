@@ -1,6 +1,8 @@
 //! The helper process's jobs on the data directory and its copies.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_core::base::digest::Digest;
@@ -14,20 +16,26 @@ use serde_json::{Value, json};
 
 use super::other_files::Scope;
 use crate::adapter::Adapter;
-use crate::binary::free_space;
-use crate::copies::{DataDir, Store};
+use crate::copies::room::wait_for_room;
+use crate::copies::{DataDir, OwnFiles, Store};
 use crate::process::launch::{Launch, argument};
-use crate::storage::files::io_failure;
+use crate::storage::files::{self, io_failure};
 use crate::system::session::Owner;
 
-/// Left free for the live database's own writes.
-const RESERVE_BYTES: u64 = 64 << 20;
+/// In the helper's directory, the paths that restores have removed and no plan has reported yet.
+pub(crate) const REMOVED_FILE: &str = "removed";
 
 /// The data directory, and the user whose rights apply to it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Location {
     pub path: PathBuf,
     pub owner: Option<Owner>,
+    /// The helper's directory, which is directly in `node.data_dir`.
+    #[serde(default)]
+    pub helper_dir: PathBuf,
+    /// The paths at which the daemon installs the database.
+    #[serde(default)]
+    pub binaries: Vec<PathBuf>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -52,7 +60,9 @@ pub enum FileJob {
         models: Option<BTreeSet<String>>,
     },
     Delete(CopyId),
+    /// Like every change, it also moves the store out of the data directory.
     RemoveScratch,
+    Notes,
 }
 
 impl Location {
@@ -61,6 +71,7 @@ impl Location {
         adapter: &Adapter,
         configured: Option<&PathBuf>,
         launch: Option<&Launch>,
+        helper_dir: &Path,
     ) -> Option<Self> {
         // Another database may give these flags a different meaning.
         let from_arguments = launch
@@ -72,18 +83,42 @@ impl Location {
         Some(Self {
             path: from_arguments.or(configured.cloned())?,
             owner: launch.and_then(|launch| launch.owner.clone()),
+            helper_dir: helper_dir.to_owned(),
+            binaries: Vec::new(),
         })
     }
 
     pub fn open(&self) -> Result<DataDir, Unknown> {
-        DataDir::open(&self.path, self.owner.clone()).map_err(io_failure)
+        let data = DataDir::open(&self.path, self.owner.clone()).map_err(io_failure)?;
+        Ok(data.without(self.own_files()))
+    }
+
+    pub(super) fn own_files(&self) -> OwnFiles {
+        let binaries = self.binaries.iter().map(PathBuf::as_path);
+        OwnFiles::new(&self.path, binaries.chain(self.helper_dir.parent()))
+    }
+
+    pub(super) fn store(&self, data: &DataDir) -> Result<Store, Unknown> {
+        Store::create(data, files::parent(&self.helper_dir)).map_err(io_failure)
+    }
+
+    /// Records a removal before it happens, because a repeated restore no longer finds the file. A
+    /// full disk must not stop the restore.
+    fn note_removal(&self, entry: &Path) {
+        let path = self.helper_dir.join(REMOVED_FILE);
+        let line = format!(
+            "{}\n",
+            entry.to_string_lossy().replace(char::is_control, "?")
+        );
+        let file = File::options().append(true).create(true).open(path);
+        let _ = file.and_then(|mut file| file.write_all(line.as_bytes()));
     }
 }
 
 impl FileJob {
     /// Whether the job must wait for other jobs on the copies.
     pub(crate) const fn needs_lock(&self) -> bool {
-        !matches!(self, Self::Survey)
+        !matches!(self, Self::Survey | Self::List)
     }
 
     /// Runs the job, and returns its result as JSON. `is_wanted` tells whether the daemon is still
@@ -99,7 +134,7 @@ impl FileJob {
             return Ok(json!([]));
         }
         let data = location.open()?;
-        let store = || Store::create(&data).map_err(io_failure);
+        let store = || location.store(&data);
         let model_files = adapter.model_files();
         let scope = Scope::of(adapter);
         let result = match self {
@@ -112,19 +147,26 @@ impl FileJob {
                         let store = store()?;
                         store
                             .files_of(copy)
-                            .and_then(|it| scope.list(&DataDir::open_copy(&it.directory)?, false))
+                            .and_then(|it| scope.list(&data.open_copy(&it.directory)?, false))
                     }
                 };
                 listing.map(|files| json!(files))
             }
-            Self::List => store()?.list().map(|copies| json!(copies)),
+            Self::List => {
+                let mut listed = Store::open(&location.path).map_err(io_failure)?;
+                if listed.unfinished_restore().is_some() {
+                    listed = store()?;
+                }
+                listed.list().map(|copies| json!(copies))
+            }
+            Self::Notes => store()?.notes().map(|notes| json!(notes)),
             Self::CheckRoom { copies } => {
-                return check_room(&data, &store()?, *copies).map(|()| Value::Null);
+                return wait_for_room(&data, &store()?, *copies, &is_wanted).map(|()| Value::Null);
             }
             Self::Save { id, kind, binary } => {
                 let store = store()?;
                 if store.files_of(id).is_err() {
-                    check_room(&data, &store, 1)?;
+                    wait_for_room(&data, &store, 1, &is_wanted)?;
                 }
                 let saved = store.save(&data, id, (*kind, *binary), is_wanted);
                 saved.map(|()| Value::Null)
@@ -136,7 +178,7 @@ impl FileJob {
                 paths.map(|paths| json!(paths.iter().map(model_of).collect::<BTreeSet<_>>()))
             }
             Self::Restore { copy, models } => {
-                let restores = |path: &Path| {
+                let is_selected = |path: &Path| {
                     let models = models.as_ref();
                     let entry = format!("{PATH_PREFIX}{}", entry_of(&path.to_string_lossy()));
                     // A model may claim a part of the entry, and that part stays as it is.
@@ -147,10 +189,27 @@ impl FileJob {
                     })
                 };
                 let store = store()?;
-                let restored = store
-                    .files_of(copy)
-                    .and_then(|it| data.restore(&it, &restores));
-                restored.map(|()| Value::Null)
+                let saved = store.files_of(copy).map_err(io_failure)?;
+                let restores = |path: &Path| {
+                    if !is_selected(path) {
+                        return false;
+                    }
+                    let kept = fs::symlink_metadata(saved.directory.join(path));
+                    let is_directory = || matches!(data.inspect(path), Ok(Some(it)) if it.is_dir());
+                    if kept.is_ok_and(|it| it.is_dir() || !is_directory()) {
+                        return true;
+                    }
+                    // A conversion replaces only the files of collections.
+                    let removes = !copy.is_converted()
+                        || path.components().count() == 2
+                            && path.extension().is_some_and(|it| it == "json")
+                            && !is_directory();
+                    if removes {
+                        location.note_removal(path);
+                    }
+                    removes
+                };
+                data.restore(&saved, &restores).map(|()| Value::Null)
             }
             Self::Delete(copy) => store()?.delete(copy).map(|()| Value::Null),
             Self::RemoveScratch => store()?.remove_scratch().map(|()| Value::Null),
@@ -164,64 +223,4 @@ pub(crate) fn model_of<'a>(model_files: &'a BTreeMap<String, Vec<String>>, path:
     let mut models = model_files.iter();
     let model = models.find(|(_, files)| files.iter().any(|file| path.starts_with(file)));
     model.map_or(OTHER_FILES, |(model, _)| model)
-}
-
-/// Fails unless this many copies of the live data fit.
-///
-/// A reflink counts at its full size. It shares blocks only until the database rewrites the file,
-/// which Aegis does at every start.
-pub fn check_room(data: &DataDir, store: &Store, copies: u64) -> Result<(), Unknown> {
-    check_room_with(data, store, copies, 0)
-}
-
-/// Fails unless they fit together with another file of `extra_bytes`.
-pub(crate) fn check_room_with(
-    data: &DataDir,
-    store: &Store,
-    copies: u64,
-    extra_bytes: u64,
-) -> Result<(), Unknown> {
-    store.remove_scratch().map_err(io_failure)?;
-    let bytes = data.disk_usage().map_err(io_failure)?;
-    let needed_bytes = bytes
-        .saturating_mul(copies)
-        .saturating_add(RESERVE_BYTES + extra_bytes);
-    let free = free_space(data.path()).map_err(|error| Unknown::failed(error.to_string()))?;
-    if free.bytes >= needed_bytes {
-        return Ok(());
-    }
-    Err(Unknown::NoRoom {
-        needed_bytes,
-        free_bytes: free.bytes,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use std::process::Command;
-
-    use super::*;
-
-    #[test]
-    #[ignore = "needs root and mkfs.xfs: cargo xtask test --real"]
-    fn reflink_copy_needs_its_full_size() {
-        let directory = tempfile::tempdir().unwrap();
-        let shell = |script: &str| {
-            let mut command = Command::new("sh");
-            command.args(["-ec", script]).current_dir(&directory);
-            assert!(command.status().unwrap().success(), "{script}");
-        };
-        shell(
-            "truncate -s 320M disk; mkfs.xfs -q -m reflink=1 disk; mkdir data
-             mount -o loop disk data; fallocate -l 100M data/keys",
-        );
-        let data = DataDir::open(&directory.path().join("data"), None).unwrap();
-        let store = Store::create(&data).unwrap();
-        let results = [0, 1].map(|copies| check_room(&data, &store, copies));
-        shell("umount --lazy data");
-        assert!(
-            matches!(results, [Ok(()), Err(Unknown::NoRoom { .. })]),
-            "{results:?}"
-        );
-    }
 }

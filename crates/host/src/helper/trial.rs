@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, SystemTime};
@@ -14,20 +15,22 @@ use aegis_updates_core::data::OTHER_FILES;
 use aegis_updates_core::data::facts::{Conversion, Files, TrialOutcome};
 use aegis_updates_core::data::reading::{Reading, TrialRun};
 use aegis_updates_core::data::unknown::Unknown;
+use rustix::fs::OFlags;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::conversion;
-use super::file_jobs::{Location, check_room, model_of};
+use super::file_jobs::{Location, model_of};
 use super::other_files::{Scope, Watch, list_after_stop};
 use super::sandbox::{self, Confinement, PRIVATE_TMPFS};
 use super::tools::{describe_failure, run_tool, tool_command};
 use crate::adapter::Adapter;
 use crate::adapter::aegis::count::{Context, KnownItems, Server};
 use crate::adapter::aegis::survey::Survey;
-use crate::copies::{DataDir, Store};
+use crate::copies::DataDir;
+use crate::copies::room::reserve_scratch;
 use crate::installation::install::Install;
 use crate::process::launch::Launch;
 use crate::storage::files::io_failure;
@@ -75,6 +78,19 @@ pub struct Step {
     pub launch: Launch,
 }
 
+impl Step {
+    fn open_release(&self) -> std::io::Result<File> {
+        let flags = OFlags::NONBLOCK.bits().cast_signed();
+        let file = File::options()
+            .read(true)
+            .custom_flags(flags)
+            .open(&self.release)?;
+        let kind = file.metadata()?.file_type();
+        let file = (kind.is_file() || kind.is_dir()).then_some(file);
+        file.ok_or_else(|| std::io::Error::other("it is not a regular file"))
+    }
+}
+
 /// Returns the resident memory of a process.
 pub(crate) fn resident_bytes(pid: u32) -> Option<u64> {
     sandbox::read_kilobytes(&format!("/proc/{pid}/status"), "VmRSS:")
@@ -91,7 +107,8 @@ pub async fn run(
         crate::system::background::lower_priority();
     }
     let data = trial.location.open()?;
-    let store = Store::create(&data).map_err(io_failure)?;
+    let store = trial.location.store(&data)?;
+    let _room = reserve_scratch(&data, &store, trial.is_background, &is_wanted)?;
     // Refuse to run if a second database would not fit in memory.
     let needed_bytes = match trial.memory_bytes {
         Some(bytes) => bytes,
@@ -103,9 +120,11 @@ pub async fn run(
             free_bytes,
         });
     }
-    check_room(&data, &store, 1)?;
     let copy = match &trial.files {
         Files::Live => None,
+        Files::Copy(id) if store.files_of(id).is_err_and(|it| it.is_not_found()) => {
+            return Err(Unknown::missing_copy(id));
+        }
         Files::Copy(id) => Some(id),
     };
     let copied_at = SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms());
@@ -211,13 +230,16 @@ async fn run_steps(
         groups: Vec::new(),
     };
     let owner = switchable(trial.location.owner.as_ref());
+    // The scratch copy will hide a release that is in the data directory.
+    let own_files = trial.location.own_files();
+    let releases = Vec::from_iter(trial.steps.iter().map(Step::open_release));
     sandbox::isolate(&trial.location.path, owner, &trial.confinement).await?;
     let data = DataDir::open(&trial.location.path, Some(owner.cloned().unwrap_or(root)));
-    let data = data.map_err(io_failure)?;
+    let data = data.map_err(io_failure)?.without(own_files);
     let (mut outcome, mut known_items) = (TrialOutcome::default(), trial.known_items.clone());
     let began_unix_ms = unix_ms();
     let mut restart_began = Instant::now();
-    for (index, step) in trial.steps.iter().enumerate() {
+    for (index, (step, release)) in trial.steps.iter().zip(releases).enumerate() {
         let directory = Path::new(PRIVATE_TMPFS).join(index.to_string());
         let mut launch = step.launch.clone();
         adapter.add_trial_login(&data, &mut launch.environment)?;
@@ -228,7 +250,7 @@ async fn run_steps(
             .as_ref()
             .and_then(|it| Watch::start(&data, &it.list(&data, true).ok()?));
         let started_unix_ms = unix_ms();
-        let started = start(&step.release, &launch, &directory, install).await;
+        let started = start(&step.release, release, &launch, &directory, install).await;
         let mut child = started.map_err(Unknown::unavailable)?;
         let inspect = async || {
             let (mut reading, survey) =
@@ -297,13 +319,15 @@ async fn run_steps(
 
 /// Places the step's release in `directory` and starts it, with its output in `directory/log`.
 async fn start(
-    release_source: &Path,
+    name: &Path,
+    opened: std::io::Result<File>,
     launch: &Launch,
     directory: &Path,
     install: &Install,
 ) -> Result<Child, String> {
-    let start_error =
-        |error: std::io::Error| format!("cannot start {}: {error}", release_source.display());
+    let start_error = |error: std::io::Error| format!("cannot start {}: {error}", name.display());
+    let opened = opened.map_err(start_error)?;
+    let release_source = PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()));
     let executable_mode = || Permissions::from_mode(0o755);
     let release = directory.join(install.swap_path().file_name().unwrap_or_default());
     fs::create_dir(directory)
@@ -314,8 +338,8 @@ async fn start(
         fs::create_dir(&release).map_err(start_error)?;
         run_tool(
             tool_command("mount")
-                .args(["--bind", "-o", "ro"])
-                .arg(release_source)
+                .args(["--no-canonicalize", "--bind", "-o", "ro", "."])
+                .current_dir(release_source)
                 .arg(&release),
         )
         .await?;

@@ -31,13 +31,18 @@ pub enum Error {
 
 impl Catalog {
     fn location(&self, state: &State) -> Option<Location> {
-        Location::find(&self.adapter, self.data_dir.as_ref(), state.last_launch())
+        Location::find(
+            &self.adapter,
+            self.data_dir.as_ref(),
+            state.last_launch(),
+            &self.helper.directory,
+        )
     }
 
     /// Returns the copies, oldest first.
     pub async fn list(&self) -> Result<Vec<CopyInfo>, Error> {
         match self.location(&State::load(&self.helper).await?) {
-            Some(location) => Ok(self.helper.list_copies(location).await?),
+            Some(location) => Ok(self.helper.list_copies(location, false).await?),
             None => Ok(Vec::new()),
         }
     }

@@ -83,13 +83,21 @@ impl Helper {
         }
     }
 
-    /// Lists the copies. The helper is needed only if the daemon's sandbox hides them.
-    pub(super) async fn list_copies(&self, location: Location) -> Result<Vec<CopyInfo>, Unknown> {
+    /// Lists the copies. The daemon's sandbox may hide them, so the helper confirms an empty list
+    /// unless it `is_known_empty`.
+    pub(super) async fn list_copies(
+        &self,
+        location: Location,
+        is_known_empty: bool,
+    ) -> Result<Vec<CopyInfo>, Unknown> {
         let path = location.path.clone();
         let listed = run_blocking(move || {
             let store = Store::open(&path).ok();
-            let store = store.filter(|store| !store.has_unfinished_restore())?;
-            store.list().ok()
+            let store = store.filter(|store| store.unfinished_restore().is_none())?;
+            store
+                .list()
+                .ok()
+                .filter(|it| is_known_empty || !it.is_empty())
         });
         match listed.await {
             Some(copies) => Ok(copies),
@@ -120,15 +128,19 @@ impl Helper {
             let job = read(&path);
             files::remove_durably(&path).map_err(io_failure)?;
             if let Ok(Job::Trial(trial)) = job {
-                let (helper, job) = (
-                    self.clone(),
-                    Job::Files(trial.location, FileJob::RemoveScratch),
-                );
-                // The removal waits for the old trial to end, so run it in the background.
-                tokio::spawn(async move { helper.run::<()>(job).await });
+                self.tidy_store(trial.location);
             }
         }
         Ok(())
+    }
+
+    /// Removes the scratch copy, and moves the store out of the data directory. That waits for any
+    /// trial to end, so it runs in the background.
+    pub(super) fn tidy_store(&self, mut location: Location) {
+        // The job file of an earlier release lacks it.
+        location.helper_dir.clone_from(&self.directory);
+        let (helper, job) = (self.clone(), Job::Files(location, FileJob::RemoveScratch));
+        tokio::spawn(async move { helper.run::<()>(job).await });
     }
 
     /// Writes a job to a new file, and returns its path.

@@ -13,6 +13,7 @@
 
 mod carry;
 pub mod catalog;
+mod copy_notes;
 mod counting;
 pub mod launcher;
 mod own_log;
@@ -93,6 +94,9 @@ pub struct Memory {
     unanswered_ms: watch::Sender<Option<u64>>,
     /// When the next copy expires. `None` until the state has been read.
     next_expiry: watch::Sender<Option<Option<u64>>>,
+    /// The data directory, from the time that the helper finds no copies of it until one is made.
+    without_copies: watch::Sender<Option<PathBuf>>,
+    is_store_checked: watch::Sender<bool>,
     last_rehearsal: watch::Sender<Option<String>>,
     status: watch::Sender<DataStatus>,
     /// `None` until the state has been read, and during a planned restart.
@@ -114,6 +118,13 @@ impl Protector {
             self.adapter.check_restorable("--restore-copy")?;
         }
         let mut session = Session::open(self).await.map_err(Hold::Failed)?;
+        if let DataEffect::Rehearse(task) | DataEffect::Protect(task) = effect
+            && task.is_rollback
+            && !session.state.records.is_checked()
+        {
+            let usable = session.check_whole_copy_is_usable(task.target).await;
+            usable.map_err(Hold::Failed)?;
+        }
         let outcome = match effect {
             DataEffect::Rehearse(task) => {
                 let rehearsed = self.rehearse(&mut session, task);
@@ -124,6 +135,10 @@ impl Protector {
                     outcome
                         .notes
                         .extend(task.version.as_deref().and_then(untested_note));
+                }
+                if prepared.is_checked && !task.is_rollback {
+                    let notes = session.store_notes().await;
+                    outcome.notes.extend(notes.iter().map(ToString::to_string));
                 }
                 outcome
             }
@@ -141,7 +156,11 @@ impl Protector {
                 }
             }
             DataEffect::Compare => {
-                DataOutcome::from_findings(&procedure::verify(&mut session).await?)
+                let mut outcome =
+                    DataOutcome::from_findings(&procedure::verify(&mut session).await?);
+                let removed = session.take_removed().await;
+                outcome.notes.extend(removed.map(|it| it.to_string()));
+                outcome
             }
             DataEffect::Replay => {
                 let replay = async {
@@ -281,6 +300,11 @@ impl Protector {
 
     /// Called every second. Deletes the copies that have expired.
     pub async fn maintain(&self) {
+        let is_store_checked = *self.memory.is_store_checked.borrow();
+        if !is_store_checked && let Some(Ok(session)) = Session::try_open(self).await {
+            self.memory.is_store_checked.send_replace(true);
+            session.move_store().await;
+        }
         let now_ms = unix_ms();
         let next_expiry = *self.memory.next_expiry.borrow();
         if next_expiry.is_some_and(|at_ms| at_ms.is_none_or(|at_ms| now_ms < at_ms)) {

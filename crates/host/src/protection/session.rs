@@ -92,12 +92,38 @@ impl<'a> Session<'a> {
 
     /// Returns where the data is, if that is known.
     pub(super) fn location(&self) -> Option<Location> {
-        let protector = self.protector;
-        Location::find(
-            &protector.adapter,
-            protector.data_dir.as_ref(),
-            self.state.last_launch(),
-        )
+        self.location_of(self.state.last_launch())
+    }
+
+    fn location_of(&self, launch: Option<&Launch>) -> Option<Location> {
+        let Protector {
+            adapter,
+            data_dir,
+            helper,
+            install,
+            ..
+        } = self.protector;
+        let binaries = install.shared().into_iter().chain([install.swap_path()]);
+        Some(Location {
+            binaries: binaries.map(PathBuf::from).collect(),
+            ..Location::find(adapter, data_dir.as_ref(), launch, &helper.directory)?
+        })
+    }
+
+    /// Moves a store that an earlier release left in the data directory.
+    pub(super) async fn move_store(&self) {
+        let Some(location) = self.location() else {
+            return;
+        };
+        let path = location.path.clone();
+        let is_inside = run_blocking(move || Store::open(&path).map(|it| it.is_in_data_dir()));
+        // The daemon's sandbox may hide the directory.
+        if is_inside
+            .await
+            .unwrap_or(self.state.last_launch().is_some())
+        {
+            self.protector.helper.tidy_store(location);
+        }
     }
 
     fn known_location(&self) -> Result<Location, Unknown> {
@@ -170,11 +196,7 @@ impl<'a> Session<'a> {
         let read_launch = self.protector.configured_launch.clone();
         let configured = run_blocking(move || read_launch()).await;
         let last = self.state.last_launch();
-        let data_dir_of = |launch| {
-            let protector = self.protector;
-            Location::find(&protector.adapter, protector.data_dir.as_ref(), launch)
-                .map(|it| it.path)
-        };
+        let data_dir_of = |launch| self.location_of(launch).map(|it| it.path);
         let is_same_directory = |launch| data_dir_of(Some(launch)) == data_dir_of(last);
         // Only the built-in supervisor has settings for each binary.
         let launch = match &configured {
@@ -335,6 +357,7 @@ impl DataHost for Session<'_> {
             model = conversion.model,
             "converting data for the previous binary"
         );
+        self.protector.memory.without_copies.send_replace(None);
         let Some(trial) = source else {
             let job = Job::Convert {
                 location: self.known_location()?,
@@ -356,7 +379,17 @@ impl DataHost for Session<'_> {
         let Some(location) = self.location() else {
             return Ok(Vec::new());
         };
-        let mut copies = self.protector.helper.list_copies(location).await?;
+        let (known, path) = (
+            &self.protector.memory.without_copies,
+            Some(location.path.clone()),
+        );
+        let is_known_empty = *known.borrow() == path;
+        let mut copies = self
+            .protector
+            .helper
+            .list_copies(location, is_known_empty)
+            .await?;
+        known.send_replace(path.filter(|_| copies.is_empty()));
         if self.protector.adapter.has_own_log() {
             // No rollback may plan to restore these. An operator can still list and delete them.
             copies.retain(|copy| copy.kind != CopyKind::WholeDirectory);
@@ -369,6 +402,7 @@ impl DataHost for Session<'_> {
     }
 
     async fn save(&mut self, id: &CopyId, kind: CopyKind, binary: Digest) -> Result<(), Unknown> {
+        self.protector.memory.without_copies.send_replace(None);
         let (id, binary) = (id.clone(), Some(binary));
         self.file_job(FileJob::Save { id, kind, binary }).await
     }

@@ -257,7 +257,14 @@ pub(super) async fn observe(
     let restart = restart.as_ref();
     let started = restart.and_then(|restart| restart.started);
     let origin = restart.map(|restart| &restart.origin);
-    let fence = host.fence();
+    let copies = match host.layout().storage {
+        Storage::Directory => host.copies().await?,
+        Storage::Memory | Storage::Unknown => Vec::new(),
+    };
+    // The fence vouches only for a copy that still exists.
+    let saved = origin.and_then(|origin| origin.copy.as_ref());
+    let is_saved = saved.is_some_and(|(id, _)| copies.iter().any(|copy| copy.id == *id));
+    let fence = host.fence().filter(|_| is_saved);
     let situation = Situation::of(
         records,
         fence.as_ref(),
@@ -287,11 +294,6 @@ pub(super) async fn observe(
             records.last_reading = Some(reading.clone());
         }
     }
-    let layout = host.layout();
-    let copies = match layout.storage {
-        Storage::Directory => host.copies().await?,
-        Storage::Memory | Storage::Unknown => Vec::new(),
-    };
     let counted = origin.and_then(|origin| origin.reading.as_ref());
     let rehearsed = records.rehearsed.as_ref();
     let rehearsed = rehearsed.filter(|(binary, _)| *binary == task.target);
@@ -299,7 +301,7 @@ pub(super) async fn observe(
     let readable = readable.filter(|(binaries, _)| *binaries == [task.target, writer]);
     Ok(Facts {
         task: task.clone(),
-        layout,
+        layout: host.layout(),
         situation,
         stage: Stage::Drained {
             survivors: rehearsed.map(|(_, survivors)| survivors.clone()),

@@ -16,6 +16,36 @@ use crate::data::unknown::Unknown;
 
 /// Returns the findings if the node may serve.
 pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
+    let result = try_verify(host).await;
+    let has_failed = matches!(result, Err(Hold::NotVerified(Unknown::Failed { .. })));
+    if has_failed && forget_missing_copy(host).await == Ok(true) {
+        return try_verify(host).await;
+    }
+    result
+}
+
+/// Continues the restart without the origin's copy if that is gone, and returns whether it is.
+/// Waiting for it would keep a healthy node out of rotation for good.
+async fn forget_missing_copy(host: &mut impl DataHost) -> Result<bool, Unknown> {
+    let mut records = host.load().await?;
+    let Some(restart) = &mut records.restart else {
+        return Ok(false);
+    };
+    let Some((copy, _)) = restart.origin.copy.take() else {
+        return Ok(false);
+    };
+    if host.copies().await?.iter().any(|it| it.id == copy) {
+        return Ok(false);
+    }
+    let why = Unknown::missing_copy(&copy);
+    restart.findings.push(match restart.origin.reading {
+        Some(_) => Finding::NotSurveyed(why),
+        None => Finding::NotCompared(why),
+    });
+    host.store(&records).await.map(|()| true)
+}
+
+async fn try_verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
     let mut records = host.load().await.map_err(Hold::NotVerified)?;
     let Some(restart) = records.restart.clone() else {
         if !records.carry.export.is_empty() {

@@ -1,0 +1,78 @@
+//! What an operator is told about the place of the copies, and about the files that a restore removed.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::data::procedure::whole_copy_of;
+use aegis_updates_core::data::unknown::Unknown;
+
+use super::session::Session;
+use crate::copies::{Store, StoreNote};
+use crate::helper::file_jobs::{FileJob, REMOVED_FILE};
+use crate::storage::files::{self, run_blocking};
+
+/// The cluster state truncates a longer note.
+const NAMES_BYTES_MAX: usize = 280;
+
+/// Paths in the data directory.
+pub(super) struct Removed(Vec<PathBuf>);
+
+impl fmt::Display for Removed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut bytes = 0;
+        let names = self.0.iter().map(|it| it.to_string_lossy());
+        let names = Vec::from_iter(names.take_while(|name| {
+            bytes += name.len() + 2;
+            bytes <= NAMES_BYTES_MAX
+        }));
+        write!(
+            f,
+            "the restore removed what its copy lacks: {}",
+            names.join(", ")
+        )?;
+        match self.0.len() - names.len() {
+            0 => Ok(()),
+            more => write!(f, " and {more} more, which the daemon's log names"),
+        }
+    }
+}
+
+impl Session<'_> {
+    pub(super) async fn store_notes(&self) -> Vec<StoreNote> {
+        self.file_job(FileJob::Notes).await.unwrap_or_default()
+    }
+
+    /// Returns what restores have removed since the last call.
+    pub(super) async fn take_removed(&self) -> Option<Removed> {
+        let path = self.protector.helper.directory.join(REMOVED_FILE);
+        run_blocking(move || {
+            let text = files::read_text(&path).ok()?;
+            let all = BTreeSet::from_iter(text.lines().map(Path::new));
+            tracing::info!(files = ?all, "a restore removed files that its copy lacks");
+            let _ = files::remove_durably(&path);
+            let topmost = all.iter().filter(|it| !all.contains(files::parent(it)));
+            (!all.is_empty()).then(|| Removed(topmost.map(PathBuf::from).collect()))
+        })
+        .await
+    }
+
+    /// Fails if the `--back-up-data` copy of a rollback's target is set aside. Nothing else shows
+    /// whether that binary can read the data of a database that cannot be counted.
+    pub(super) async fn check_whole_copy_is_usable(
+        &mut self,
+        target: Digest,
+    ) -> Result<(), Unknown> {
+        let Some(location) = self.location() else {
+            return Ok(());
+        };
+        let find = move || Store::open(&location.path).ok()?.exposed_copy_of(target);
+        match run_blocking(find).await {
+            Some(note) if whole_copy_of(self, target).await?.is_none() => {
+                Err(Unknown::unavailable(note.to_string()))
+            }
+            _ => Ok(()),
+        }
+    }
+}
