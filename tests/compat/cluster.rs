@@ -21,6 +21,8 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
 pub const NODES: [&str; 3] = ["db1", "db2", "db3"];
+/// A fourth host, which is a member only while a test joins it. A plan updates it first.
+pub const SPARE: &str = "db0";
 pub const CURRENT_BUILD: &str = env!("CARGO_BIN_EXE_aegis-updates");
 /// The newest cluster version that the current build supports. A new cluster starts at it.
 pub const NEWEST_VERSION: u32 = Supported::THIS_BUILD.newest.0;
@@ -33,7 +35,7 @@ pub struct Cluster {
     /// The build that is started next, and whose CLI is used.
     pub program: PathBuf,
     pub environment: Vec<(&'static str, String)>,
-    daemons: [Option<Child>; 3],
+    daemons: [Option<Child>; 4],
     _origin: Origin,
     directory: TempDir,
     /// Keeps other tests from using the same addresses, in this process and in others.
@@ -47,11 +49,15 @@ pub fn address(node: &str, port: u16) -> String {
 
 /// The daemon finds its database by port alone, so each node has its own.
 fn database_address(node: &str) -> String {
-    address(node, [7471, 7472, 7473][position(node)])
+    address(node, [7471, 7472, 7473, 7474][position(node)])
+}
+
+fn hosts() -> impl Iterator<Item = &'static str> {
+    NODES.into_iter().chain([SPARE])
 }
 
 fn position(node: &str) -> usize {
-    NODES.iter().position(|name| *name == node).unwrap()
+    hosts().position(|name| name == node).unwrap()
 }
 
 /// Returns the path of the released binary that `cargo xtask` built.
@@ -66,7 +72,7 @@ impl Cluster {
         let lock = File::create(lock_path("fixture.lock")).unwrap();
         lock.lock().unwrap();
         let directory = TempDir::new().unwrap();
-        for node in NODES {
+        for node in hosts() {
             let home = directory.path().join(node);
             fs::create_dir(&home).unwrap();
             fs::write(home.join("config.toml"), configuration(node, &home)).unwrap();
@@ -83,7 +89,7 @@ impl Cluster {
         Self {
             program: program.into(),
             environment: Vec::new(),
-            daemons: [None, None, None],
+            daemons: Default::default(),
             _origin: origin.unwrap(),
             directory,
             _lock: lock,
@@ -244,7 +250,7 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         kill_processes_under(self.directory.path());
         if std::thread::panicking() {
-            for node in NODES {
+            for node in hosts() {
                 let log = fs::read_to_string(self.path(node).join("daemon.log"));
                 let log = log.unwrap_or_default();
                 let lines: Vec<&str> = log.lines().collect();

@@ -2,7 +2,7 @@
 //! build wrote). Each test checks that the API still reports the recorded contents, and finishes
 //! the plan (a rolling update, or "roll") that was active.
 //!
-//! `FORMAT_1`, `FORMAT_2`, `VERSION_2` and `VERSION_3` select the release by its storage format or
+//! `FORMAT_1`, `FORMAT_2` and `VERSION_2` to `VERSION_4` select the release by its storage format or
 //! cluster version, and `Scene` selects the status of the active plan.
 
 use std::fs;
@@ -10,9 +10,10 @@ use std::fs;
 use aegis_updates_raft::pki::{self, Authority, Credentials};
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, NEWEST_VERSION, NODES};
+use crate::cluster::{Cluster, NEWEST_VERSION, NODES, SPARE};
 use crate::fixture::{
-    self, FORMAT_1, FORMAT_2, JOURNAL, Manifest, PENDING_PLAN, Scene, VERSION_2, VERSION_3,
+    self, FORMAT_1, FORMAT_2, JOURNAL, Manifest, PENDING_PLAN, SPARE_PLAN, Scene, VERSION_2,
+    VERSION_3, VERSION_4,
 };
 use crate::scenario::{self, NEW_VERSION, OLD_VERSION};
 
@@ -165,6 +166,47 @@ async fn version_3_rollback_in_progress_completes() {
 #[ignore = "needs libfaketime: cargo xtask test --real"]
 async fn version_3_export_verifies_and_backup_restores() {
     let cluster = verify_export_and_restore_backup(VERSION_3).await;
+    assert_policies_are_kept(&cluster, "db1").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
+async fn version_4_roll_in_progress_completes() {
+    let (cluster, manifest) = open(VERSION_4, Scene::InProgress).await;
+    assert_cache_floors_hold(&cluster).await;
+    complete(&cluster, &manifest).await;
+    assert_eq!(cluster.get("db1", "/cluster").await["version"], 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
+async fn version_4_paused_roll_resumes() {
+    let (cluster, manifest) = open(VERSION_4, Scene::Paused).await;
+    resume(&cluster, &manifest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
+async fn version_4_rollback_completes_and_removed_node_gets_its_state_back() {
+    let (mut cluster, manifest) = open(VERSION_4, Scene::RollingBack).await;
+    roll_back(&cluster, &manifest).await;
+
+    scenario::join(&mut cluster, SPARE).await;
+    let nodes = cluster.get("db1", "/nodes").await.to_string();
+    assert!(nodes.contains("role=spare"), "{nodes}");
+    cluster
+        .wait_for_plan(SPARE_PLAN, |plan| scenario::has_node(plan, SPARE))
+        .await;
+    cluster
+        .run("db1", &format!("rollback {SPARE_PLAN} --yes"))
+        .await;
+    assert!(cluster.database_health(SPARE).await.contains(OLD_VERSION));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
+async fn version_4_export_verifies_and_backup_restores() {
+    let cluster = verify_export_and_restore_backup(VERSION_4).await;
     assert_policies_are_kept(&cluster, "db1").await;
 }
 

@@ -41,7 +41,11 @@ async fn record_fixture() {
     if ![fixture::FORMAT_1, fixture::FORMAT_2].contains(&commit.as_str()) {
         scenario::add_version_2_features(&cluster).await;
     }
-    if cluster.get("db1", "/cluster").await["version"].as_u64() >= Some(3) {
+    let version = cluster.get("db1", "/cluster").await["version"].as_u64();
+    if version >= Some(4) {
+        scenario::add_version_4_features(&mut cluster).await;
+    }
+    if version >= Some(3) {
         scenario::add_version_3_features(&cluster).await;
     }
     if commit != fixture::FORMAT_1 {

@@ -11,7 +11,8 @@ use std::process::Command;
 use aegis_updates_core::base::digest::Digest;
 use serde_json::Value;
 
-use crate::cluster::{CURRENT_BUILD, Cluster, NODES, ORIGIN, address};
+use crate::cluster::{CURRENT_BUILD, Cluster, NODES, ORIGIN, SPARE, address};
+use crate::fixture::SPARE_PLAN;
 
 /// The `plan create` options for every plan. They shorten the waits after a node restarts, and make
 /// a quorum loss pause the plan instead of rolling it back.
@@ -69,19 +70,19 @@ pub async fn create_plan(cluster: &Cluster, arguments: &str) -> String {
     plan["id"].as_str().unwrap().to_owned()
 }
 
+/// Repeats a command on `db1` until it succeeds.
+async fn retry(cluster: &Cluster, command: &str) {
+    let attempt = async || {
+        let output = cluster.try_run("db1", command).await;
+        output.status.success().then_some(())
+    };
+    cluster.wait_for(command, attempt).await;
+}
+
 /// Executes the plan. Retries while a safety check blocks it, as one does shortly after an
 /// election.
 async fn execute(cluster: &Cluster, plan: &str) {
-    let execute = format!("plan execute {plan} --yes");
-    let attempt = async || {
-        cluster
-            .try_run("db1", &execute)
-            .await
-            .status
-            .success()
-            .then_some(())
-    };
-    cluster.wait_for(&execute, attempt).await;
+    retry(cluster, &format!("plan execute {plan} --yes")).await;
 }
 
 /// Creates and executes a plan, and waits until it has `status`.
@@ -105,6 +106,15 @@ pub async fn init(cluster: &mut Cluster) {
     cluster.get("db1", "/cluster").await;
 }
 
+/// Joins a host to the cluster, and starts its daemon.
+pub async fn join(cluster: &mut Cluster, node: &str) {
+    save_output(cluster, "join.token", "cluster join-token").await;
+    let join = format!("cluster join --config {node}/config.toml --join-token-file join.token");
+    cluster.run(node, &join).await;
+    cluster.start(node);
+    cluster.get(node, "/cluster").await;
+}
+
 /// Forms the cluster, with every database on 1.0.0.
 pub async fn form(cluster: &mut Cluster) {
     for node in NODES {
@@ -112,11 +122,7 @@ pub async fn form(cluster: &mut Cluster) {
     }
     init(cluster).await;
     for node in ["db2", "db3"] {
-        save_output(cluster, "join.token", "cluster join-token").await;
-        let join = format!("cluster join --config {node}/config.toml --join-token-file join.token");
-        cluster.run(node, &join).await;
-        cluster.start(node);
-        cluster.get(node, "/cluster").await;
+        join(cluster, node).await;
     }
     let all_vote = async || {
         let voters = cluster.try_get("db1", "/cluster").await?["voters"].take();
@@ -208,14 +214,38 @@ pub async fn add_version_3_features(cluster: &Cluster) {
     }
 }
 
+/// Leaves the record of a removed node, which cluster version 4 introduced: `SPARE` has a label, and
+/// is removed as the updated canary of `SPARE_PLAN`.
+pub async fn add_version_4_features(cluster: &mut Cluster) {
+    write_binary(cluster, OLD_VERSION, &cluster.path(SPARE).join("database"));
+    join(cluster, SPARE).await;
+    retry(cluster, &format!("node label {SPARE} role=spare")).await;
+    let release = publish(cluster, "1.2.4");
+    let canary = format!("{release} --nodes {SPARE},db2 --canary 1 --drain-grace 100ms");
+    assert_eq!(create_plan(cluster, &canary).await, SPARE_PLAN);
+    execute(cluster, SPARE_PLAN).await;
+    let is_paused = |plan: &Value| plan["status"] == "Paused" && has_node(plan, "Updated");
+    cluster.wait_for_plan(SPARE_PLAN, is_paused).await;
+    assert!(cluster.database_health(SPARE).await.contains("1.2.4"));
+
+    // A node of an active plan can be removed only once it is unreachable.
+    cluster.stop(SPARE).await;
+    retry(cluster, &format!("cluster remove {SPARE} --yes")).await;
+    retry(cluster, &format!("plan cancel {SPARE_PLAN} --yes --detach")).await;
+    cluster
+        .wait_for_plan(SPARE_PLAN, |plan| plan["status"] == "Cancelled")
+        .await;
+    let data_dir = cluster.path(SPARE).join("updater");
+    for directory in ["raft", "tls"] {
+        fs::remove_dir_all(data_dir.join(directory)).unwrap();
+    }
+    fs::remove_file(data_dir.join("member.json")).unwrap();
+}
+
 /// Raises the cluster version to the newest. Retries until the leader knows what every member
 /// supports.
 pub async fn finalize(cluster: &Cluster) {
-    let attempt = async || {
-        let output = cluster.try_run("db1", "cluster finalize --yes").await;
-        output.status.success().then_some(())
-    };
-    cluster.wait_for("the cluster is finalized", attempt).await;
+    retry(cluster, "cluster finalize --yes").await;
 }
 
 /// Starts a roll to `NEW_VERSION`, and returns its ID when one node is updated and the next is

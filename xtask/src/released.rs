@@ -16,13 +16,16 @@ const FORMAT_1: &str = "35a038b9";
 /// The commit of the release that supports only cluster version 1. Its daemons must work in one
 /// cluster with this build's.
 const VERSION_1: &str = "4e5226d1";
-/// The commits of the releases that added cluster versions 2 and 3. This build must also be able to
+/// The commits of the releases that added cluster versions 2 to 4. This build must also be able to
 /// roll back what their daemons rolled.
 const VERSION_2: &str = "d02c4980";
 const VERSION_3: &str = "9b674a50";
+const VERSION_4: &str = "5f6b0fe0";
 
 /// The live upgrade tests, as (commit, test binary, filter).
-pub const UPGRADES: [(&str, &str, &str); 6] = [
+pub const UPGRADES: [(&str, &str, &str); 8] = [
+    (VERSION_4, "e2e", "real_aegis::upgrade::"),
+    (VERSION_4, "e2e", "two_builds::"),
     (VERSION_3, "e2e", "real_aegis::upgrade::"),
     (VERSION_3, "e2e", "two_builds::"),
     (VERSION_2, "e2e", "real_aegis::upgrade::"),
