@@ -6,6 +6,8 @@
 //! minimal file. The property `parses` means that the keys and values are known, and `valid` that
 //! the file also passes validation.
 
+use std::process::Output;
+
 use toml::{Table, Value};
 
 use crate::host::command;
@@ -29,6 +31,17 @@ pub fn manifest() -> Manifest {
 
 /// Returns the properties of the settings, which is none if the binary cannot parse them.
 pub fn probe(settings: &str) -> &'static [&'static str] {
+    let output = show(settings);
+    // `config show` prints the configuration if it parses, and succeeds only if it is also valid.
+    match (output.stdout.is_empty(), output.status.success()) {
+        (true, _) => &[],
+        (false, false) => &["parses"],
+        (false, true) => &["parses", "valid"],
+    }
+}
+
+/// Runs `config show` on a minimal file with these settings added.
+pub fn show(settings: &str) -> Output {
     let mut table: Table = MINIMAL.parse().unwrap();
     merge(
         &mut table,
@@ -38,13 +51,7 @@ pub fn probe(settings: &str) -> &'static [&'static str] {
     std::fs::write(&file, table.to_string()).unwrap();
     let mut show = command();
     let output = show.args(["config", "show", "--config"]).arg(file.path());
-    let output = output.output().unwrap();
-    // `config show` prints the configuration if it parses, and succeeds only if it is also valid.
-    match (output.stdout.is_empty(), output.status.success()) {
-        (true, _) => &[],
-        (false, false) => &["parses"],
-        (false, true) => &["parses", "valid"],
-    }
+    output.output().unwrap()
 }
 
 /// Merges `source` into `target` recursively. Values in `source` take precedence.

@@ -106,6 +106,13 @@ impl Host {
         formed
     }
 
+    /// Kills the daemon. The database keeps running.
+    pub fn kill_daemon(&mut self) {
+        let daemon = self.daemon.as_mut().unwrap();
+        daemon.kill().unwrap();
+        daemon.wait().unwrap();
+    }
+
     pub fn wait_until_healthy(&self) {
         self.wait_until("the database is healthy", || {
             let node = &self.json("node list")["nodes"][0];

@@ -13,7 +13,9 @@
 
 mod cli;
 mod config;
+mod defaults;
 mod deprecated;
+mod doctor;
 mod failures;
 mod host;
 mod linking;
@@ -64,6 +66,16 @@ fn configuration_keys_are_kept() {
 }
 
 #[test]
+fn configuration_defaults_are_kept() {
+    assert_compatible(&[("defaults", defaults::manifest())]);
+}
+
+#[test]
+fn doctor_keeps_its_exit_codes() {
+    assert_compatible(&[("doctor", doctor::manifest())]);
+}
+
+#[test]
 fn routes_fields_and_error_codes_are_kept() {
     assert_compatible(&api_manifests());
 }
@@ -87,6 +99,8 @@ fn record() {
     let mut manifests = scenario::observe();
     manifests.extend(api_manifests());
     manifests.push(("config", config::manifest()));
+    manifests.push(("defaults", defaults::manifest()));
+    manifests.push(("doctor", doctor::manifest()));
     manifests.push(("failures", failures::manifest()));
     // If another binary is being recorded, this checkout's source does not describe it.
     if std::env::var_os(host::BINARY_VARIABLE).is_none() {

@@ -70,6 +70,7 @@ const _: (MalformedDigest, Millis) = (MalformedDigest, Millis(0_u64));
 const _: Duration = Millis::seconds(0).as_duration();
 const _: [FailureClass; 14] = aegis_updates::health::FailureClass::ALL;
 const _: &str = FailureClass::DiskFull.code();
+const _: bool = FailureClass::DiskFull.may_precede_restart();
 
 async fn binary(path: &Path, digest: &Hash32) -> Result<(), Box<dyn StdError>> {
     let client = Client::new(
@@ -111,6 +112,7 @@ async fn methods(client: Client, mut prepared: Prepared, config: FetchConfig) {
     let _: fn(&FileError) -> bool = FileError::is_disk_full;
     let _: [fn(&FileError) -> bool; 2] = [FileError::is_not_writable, FileError::is_not_found];
     let _: fn(PathBuf, Option<PathBuf>) -> Install = Install::new;
+    let _: fn(Install, Option<PathBuf>) -> Install = Install::with_shared;
     let _: [fn(&Install) -> &Path; 2] = [Install::program, Install::swap_path];
     let _: fn(&Install) -> Option<&Path> = Install::link;
     let _: fn(&Install, &Path) -> PathBuf = Install::program_of;

@@ -44,7 +44,7 @@ variants! {
     Format { Table, Json, Yaml, Name }
     Verb {
         Roll, Top, Plan, Node, Release, Policy, Snapshot, Scope, Cache, Admin, Cluster, Token, Journal, Config,
-        Adopt { config, port, name }, Doctor { config }, Serve, RunDatabase { config, detach, foreground },
+        Adopt { config, port, name, set_up }, Doctor { config }, Serve, RunDatabase { config, detach, foreground },
         Completions { shell }, DataHelper { config, job, isolated }, Context { 0 }, ManPages { directory },
     }
     ConfigVerb { Check { config }, Example, Show { config } }
@@ -86,10 +86,11 @@ async fn functions() {
     let _: &str = exit::HELP;
     let _: fn(&_, UpdateStatus) -> Exit = Exit::of_plan;
     let _: Failure = Failure::usage("message");
-    let _: fn(&Failure) -> Exit = Failure::exit;
+    let _: [fn(&Failure) -> Exit; 2] = [Failure::exit, Failure::report];
     let _: [fn(&str); 3] = [say::data, say::remark, say::tell];
     let _: fn(&str) -> std::io::Result<()> = say::written;
     let _: fn(usize) = say::erase;
+    let _: fn() -> bool = say::is_one_stream;
     let _: &[_] = records::PLACES;
     let _: fn(&[_]) -> Vec<String> = records::lines;
     let _: fn(&_) -> String = records::line;

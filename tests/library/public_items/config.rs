@@ -7,7 +7,7 @@ use std::num::NonZeroUsize;
 use aegis_updates::cli::{ConfigVerb, Exit};
 use aegis_updates::config::database::{
     Adapter, Commands, Condition, Counter, Endpoint, Http, Listing, Manager, MemberPointers,
-    RejoinEvidence, StopSignal,
+    MinFollowers, RejoinEvidence, RestartGuard, StopSignal,
 };
 use aegis_updates::config::load::Error;
 use aegis_updates::config::*;
@@ -54,9 +54,14 @@ fields! {
         save_role: Option<Endpoint>, cluster_id_pointer: Option<String>, learner_pointer: Option<String>,
         members: Option<Endpoint>, member_pointers: Option<MemberPointers>, min_version: Option<Endpoint>,
         min_version_pointer: String, alarm: Option<Endpoint>, alarm_pointer: String, environment_file: Option<PathBuf>,
-        abort_transfer: Option<Endpoint>, promotable: Option<Endpoint>, hand_back: bool, restart_guard: Option<_>,
-        min_followers: Option<_>, unsupported: BTreeMap<String, Endpoint>,
+        abort_transfer: Option<Endpoint>, promotable: Option<Endpoint>, hand_back: bool,
+        restart_guard: Option<RestartGuard>, min_followers: Option<MinFollowers>,
+        unsupported: BTreeMap<String, Endpoint>,
     }
+    RestartGuard {
+        empty: Endpoint, offset_pointer: String, promote_advice: String, follow_advice: String, rejoin_advice: String,
+    }
+    MinFollowers { required: Endpoint, required_pointer: String, current_pointer: String }
     MemberPointers { list: String, id: String, address: String, name: Option<String>, learner: Option<String> }
     Endpoint {
         url: String, method: String, statuses: Vec<u16>, body: Option<String>, condition: Option<Condition>,
@@ -94,6 +99,7 @@ exact_variants! {
 traits! {
     [Debug + Clone + Eq + Serialize + DeserializeOwned] for Config, Node, Tls, Database, Commands, Http, Endpoint;
     [Debug + Clone + Eq + Serialize + DeserializeOwned] for Condition, Counter, MemberPointers;
+    [Debug + Clone + Eq + Serialize + DeserializeOwned] for Listing, MinFollowers, RestartGuard;
     [Debug + Clone + Eq + Serialize + DeserializeOwned + Default] for Cluster, Listen, Raft, Timeouts, Log, Tls;
     [Debug + Copy + Eq + Serialize + DeserializeOwned] for Manager;
     [Debug + Copy + Eq + Serialize + DeserializeOwned + Default] for Profile, LogFormat, Adapter, RejoinEvidence,
