@@ -29,5 +29,6 @@ pub mod policy;
 pub mod releases;
 pub mod restart_guard;
 pub mod scopes;
+pub mod shared_binary;
 pub mod snapshots;
 pub mod state_machine;

@@ -20,7 +20,7 @@
 //! | Area | Modules |
 //! |---|---|
 //! | Main loop | `agent`, `executor` |
-//! | Binaries | `binary`, `installation`, `trust` |
+//! | Binaries | `binary`, `installation`, `shared_binary`, `trust` |
 //! | Processes | `process`, `supervisor` |
 //! | Health and traffic | `adapter`, `availability` |
 //! | Data | `copies`, `protection`, and the root `helper` |
@@ -38,6 +38,7 @@ pub mod helper;
 pub mod installation;
 pub mod process;
 pub mod protection;
+pub mod shared_binary;
 pub mod storage;
 pub mod supervisor;
 pub mod system;

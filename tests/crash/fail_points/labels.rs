@@ -157,6 +157,8 @@ fn label_list_matches_the_source() {
             *in_source.entry(label.to_owned()).or_default() += 1;
         }
     }
+    // `real_aegis::relocation` in the end-to-end tests cuts the power at these, on a real host.
+    in_source.retain(|label, _| !label.starts_with("move.") && !label.starts_with("shared."));
     // Each label must occur exactly once in the source.
     let listed: BTreeMap<String, usize> = LABELS
         .iter()

@@ -42,19 +42,6 @@ fn release_directory_is_readable_by_the_database_user() {
 
 #[test]
 #[ignore = "needs the package and root: cargo xtask lab setups"]
-fn short_stop_timeout_is_found_by_doctor_and_its_advice_works() {
-    for policy in ["no", "on-failure"] {
-        Host::boot().run(&format!(
-            r#"unit aegis Restart={policy} "ExecStart=/opt/aegis/aegis-server $ARGS"; within 20 serves 1.0.0
-            aegis-updates adopt > /dev/null 2>&1
-            advice=$({{ aegis-updates doctor || true; }} | grep '^FAIL process manager.*TimeoutStopSec' | cut -d'`' -f2)
-            [ -n "$advice" ]; eval "$advice"; rm /etc/aegis-updates/config.toml; form; roll 1.1.0"#
-        ));
-    }
-}
-
-#[test]
-#[ignore = "needs the package and root: cargo xtask lab setups"]
 fn supervisor_holds_the_start_while_the_data_disk_is_missing() {
     let host = Host::boot();
     let mount = "mkdir -p /srv/disk; mount --bind /srv/disk /var/lib/aegis";

@@ -9,6 +9,8 @@ mod dead_host;
 pub mod host;
 mod mishaps;
 mod privileges;
+mod shared_binary;
+mod stop_guard;
 
 use self::host::Host;
 

@@ -47,6 +47,15 @@ pub trait ClusterLink: Send + Sync + 'static {
         HandoverFacts::default()
     }
 
+    fn is_quarantined(&self, _binary: Digest) -> bool {
+        false
+    }
+
+    /// Returns the version of a binary that a plan installed or replaced.
+    fn version_of(&self, _binary: Digest) -> Option<String> {
+        None
+    }
+
     /// Returns the origins (download locations) from which the cluster allows releases to be
     /// fetched.
     fn origins(&self) -> Vec<String>;

@@ -18,20 +18,19 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::data::status::LostData;
-use aegis_updates_core::fleet::intent::Permit;
-use aegis_updates_core::fleet::observation::Observation;
+use aegis_updates_core::fleet::intent::{Permit, PermitKind};
+use aegis_updates_core::fleet::observation::{Observation, Report};
 use aegis_updates_core::host_machine::{
     Action, Effect, EffectDone, EffectOutput, Failure, FailureKind, HealthProbe, Host, Input,
     advance,
 };
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::AbortOnDropHandle;
 
 use crate::agent::cluster_link::{ClusterLink, ProposalError};
 use crate::agent::effects::HostEffects;
+use crate::agent::monitors;
 use crate::availability::readiness::{ReadinessSwitch, State};
 use crate::storage::files;
 use crate::system::boot_clock;
@@ -42,11 +41,6 @@ use crate::system::boot_clock::BootClock;
 const TICK: Duration = Duration::from_millis(200);
 /// The probe interval outside an update. It matches the rate at which the leader needs samples.
 const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often to check that the process manager is running. Without it, the database would stay down
-/// after its next crash.
-const MANAGER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the write listener is checked during a plan.
-const LISTENER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a drain request is repeated. Some databases undo a drain automatically: the Aegis
 /// database does so with its next heartbeat, within five seconds.
@@ -54,6 +48,11 @@ const DRAIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 /// Keeps a hung probe from blocking the next one. The wait for the database's response is extra, so
 /// that a database that hangs still yields a result.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a drain permit's request waits for the service to be prepared. It is half of the lease.
+const PREPARE_WAIT: Duration = Duration::from_secs(2);
+/// How long an update's result waits for the shared binary, which an operator may start as soon as
+/// the plan has ended.
+const SHARED_BINARY_WAIT: Duration = Duration::from_secs(8);
 /// Reports queue up only while another is being sent. The state machine repeats a dropped one.
 const REPORT_QUEUE_CAPACITY: usize = 16;
 
@@ -68,7 +67,7 @@ pub struct Driver {
 }
 
 /// A message from a background task to the loop.
-enum DriverEvent {
+pub(super) enum DriverEvent {
     Input(Input),
     /// Responds once the earlier inputs have reached the ledger.
     Flush(oneshot::Sender<()>),
@@ -113,24 +112,14 @@ impl Driver {
         let (events, mut event_receiver) = mpsc::unbounded_channel();
         let (reports, report_queue) = mpsc::channel(REPORT_QUEUE_CAPACITY);
         let report_task = tokio::spawn(send_reports(
+            self.effects.clone(),
             self.link.clone(),
             report_queue,
             events.clone(),
         ));
-        // The monitor must end as soon as this future is dropped. During a host shutdown it would
+        // The monitors must end as soon as this future is dropped. During a host shutdown they would
         // otherwise replace the exiting supervisor, which would start the database again.
-        let _manager_monitor = AbortOnDropHandle::new(tokio::spawn(monitor_process_manager(
-            self.effects.clone(),
-            events.clone(),
-        )));
-        let _memory_monitor = AbortOnDropHandle::new(tokio::spawn(monitor_memory(
-            self.effects.clone(),
-            events.clone(),
-        )));
-        let _replication_monitor = AbortOnDropHandle::new(tokio::spawn(monitor_replication(
-            self.effects.clone(),
-            events.clone(),
-        )));
+        let _monitors = monitors::spawn(&self.effects, &events);
         let mut background = Background {
             events,
             reports,
@@ -410,7 +399,13 @@ impl Driver {
 
     fn request_permit(&self, background: &Background, permit: Permit) {
         let (link, events) = (self.link.clone(), background.events.clone());
+        let effects = self.effects.clone();
         tokio::spawn(async move {
+            if permit.kind == PermitKind::Drain {
+                // It continues after the timeout, and the drain then waits for it.
+                let prepared = tokio::spawn(async move { effects.before_drain().await });
+                let _ = timeout(PREPARE_WAIT, prepared).await;
+            }
             let reason = match link.request_permit(permit.clone()).await {
                 Err(error @ (ProposalError::Refused(_) | ProposalError::NotWritten(_))) => {
                     error.to_string()
@@ -490,12 +485,24 @@ fn is_due(last: Option<Instant>, period: Duration) -> bool {
 
 /// Sends reports one at a time, so that they reach the log in order.
 async fn send_reports(
+    effects: Arc<dyn HostEffects>,
     link: Arc<dyn ClusterLink>,
     mut report_queue: mpsc::Receiver<Observation>,
     events: mpsc::UnboundedSender<DriverEvent>,
 ) {
+    let mut last_awaited = None;
     while let Some(observation) = report_queue.recv().await {
         let sequence = observation.sequence;
+        if matches!(
+            observation.report,
+            Report::Finished {
+                used_restart_permit: true,
+                ..
+            }
+        ) && last_awaited.replace(sequence) != Some(sequence)
+        {
+            let _ = timeout(SHARED_BINARY_WAIT, effects.after_update()).await;
+        }
         match link.send_report(observation).await {
             Err(ProposalError::Refused(refusal)) => {
                 tracing::warn!(sequence, %refusal, "the cluster rejected a report from this host");
@@ -504,99 +511,4 @@ async fn send_reports(
             Ok(()) | Err(ProposalError::NotWritten(_) | ProposalError::OutcomeUnknown) => {}
         }
     }
-}
-
-/// Keeps the process manager running, and passes each repair to the state machine to be reported.
-async fn monitor_process_manager(
-    effects: Arc<dyn HostEffects>,
-    events: mpsc::UnboundedSender<DriverEvent>,
-) {
-    // The last error, so that a repeated one is logged only once.
-    let mut last_error = None;
-    loop {
-        sleep(MANAGER_CHECK_INTERVAL).await;
-        match effects.ensure_manager_running().await {
-            Ok(None) => last_error = None,
-            Ok(Some(detail)) => {
-                last_error = None;
-                tracing::warn!("this host {detail}");
-                let _ = events.send(DriverEvent::Input(Input::Repaired { detail }));
-            }
-            Err(error) => {
-                let text = error.to_string();
-                if last_error.as_ref() != Some(&text) {
-                    tracing::error!(%error, "process manager unavailable; the database will not be restarted if it exits");
-                }
-                last_error = Some(text);
-            }
-        }
-    }
-}
-
-/// Imports the exported secrets after an unplanned restart, and reports any that were lost.
-async fn monitor_memory(effects: Arc<dyn HostEffects>, events: mpsc::UnboundedSender<DriverEvent>) {
-    let Some(protector) = effects.protector() else {
-        return;
-    };
-    let mut pause = MANAGER_CHECK_INTERVAL;
-    loop {
-        sleep(pause).await;
-        let report = async {
-            let losses = protector.catch_up().await?;
-            match report_losses(&events, &losses).await {
-                true => protector.confirm_crash_reported().await,
-                false => Ok(()),
-            }
-        };
-        pause = match report.await {
-            Ok(()) => MANAGER_CHECK_INTERVAL,
-            Err(why) => {
-                tracing::warn!(%why, "cannot check or import the secrets after a restart");
-                (pause * 2).min(MANAGER_CHECK_INTERVAL * 30)
-            }
-        };
-    }
-}
-
-/// Keeps the write listener running during a plan, and reports the writes that may have been missed.
-async fn monitor_replication(
-    effects: Arc<dyn HostEffects>,
-    events: mpsc::UnboundedSender<DriverEvent>,
-) {
-    let Some(protector) = effects.protector() else {
-        return;
-    };
-    // The last error, so that a repeated one is logged only once.
-    let mut last_error = None;
-    loop {
-        let is_plan_active = protector.link.active_plan().is_some();
-        let report = async {
-            let losses = protector.watch_replication().await?;
-            match report_losses(&events, &losses).await {
-                true => protector.confirm_losses_reported(&losses).await,
-                false => Ok(()),
-            }
-        };
-        let error = report.await.err();
-        if let Some(why) = error.as_ref().filter(|_| error != last_error) {
-            tracing::warn!(%why, "cannot maintain the write listener");
-        }
-        last_error = error;
-        sleep(if is_plan_active {
-            LISTENER_CHECK_INTERVAL
-        } else {
-            MANAGER_CHECK_INTERVAL
-        })
-        .await;
-    }
-}
-
-/// Returns true if there are losses and they have reached the ledger.
-async fn report_losses(events: &mpsc::UnboundedSender<DriverEvent>, losses: &[LostData]) -> bool {
-    for lost in losses {
-        tracing::warn!("{lost}");
-        let _ = events.send(DriverEvent::Input(Input::DataLost(lost.clone())));
-    }
-    let (done, flushed) = oneshot::channel();
-    !losses.is_empty() && events.send(DriverEvent::Flush(done)).is_ok() && flushed.await.is_ok()
 }

@@ -4,6 +4,7 @@
 //! databases. The host state machine decides which effect runs and when.
 
 use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::host_machine::{Effect, EffectOutput, Failure, HealthProbe, Ledger};
 use futures_util::future::BoxFuture;
@@ -53,6 +54,23 @@ pub trait HostEffects: Send + Sync + 'static {
     /// housekeeping here. The default does nothing.
     fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, process::Error>> {
         Box::pin(async { Ok(None) })
+    }
+
+    /// Prepares the database's service for its restart, while the node still serves. The drain
+    /// repeats this, and reports a failure.
+    fn before_drain(&self) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Waits until a shared binary has followed this node's finished update or rollback.
+    fn after_update(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
+    /// Keeps a shared binary current, and removes what a plan added to the service. Called every
+    /// second.
+    fn maintain_service(&self) -> BoxFuture<'_, Result<(), Unknown>> {
+        Box::pin(async { Ok(()) })
     }
 
     /// Returns the data checks, which also handle unplanned restarts.

@@ -4,3 +4,4 @@ pub mod cluster_link;
 pub mod driver;
 pub mod effects;
 pub mod ledger_file;
+mod monitors;

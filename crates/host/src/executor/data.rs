@@ -110,6 +110,14 @@ impl Executor {
     }
 
     async fn check_can_stay_down(&self) -> Result<(), Failure> {
+        let needs = self
+            .process
+            .service_needs()
+            .await
+            .map_err(process_failure)?;
+        if needs.stop_guard.is_some_and(|it| it.extends_stop_timeout()) {
+            return Ok(());
+        }
         let result = self.process.check_can_stay_stopped().await;
         result.map_err(|error| Failure::new(FailureKind::Permanent, error.to_string()))
     }

@@ -16,29 +16,33 @@ mod failures;
 mod fetching;
 mod handover;
 mod hooks;
+mod latest;
 mod multi_file;
 mod probes;
 mod process;
 mod pruning;
-mod relocation;
 mod restart_guard;
+mod service;
+mod shared_binary;
 mod traffic;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::host_machine::{
     Effect, EffectOutput, Failure, FailureKind, HealthProbe, Ledger,
 };
 use futures_util::future::BoxFuture;
-use tokio::sync::Mutex;
-use tokio::time::Instant;
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 pub use self::hooks::{HookRunner, Hooks};
@@ -57,6 +61,8 @@ use crate::storage::files::{self, run_blocking};
 use crate::supervisor::{LeaderGuard, RoleRecorder};
 use crate::system::background;
 use crate::trust::Keyring;
+
+const SHARED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Performs actions on this host's files, the database's process and the database's API.
 pub struct Executor {
@@ -88,6 +94,10 @@ pub struct Executor {
     prefetch: std::sync::Mutex<fetching::PrefetchTask>,
     /// Whether the ledger allows client traffic. The ledger is saved before each action starts.
     is_in_rotation: AtomicBool,
+    latest: watch::Sender<latest::Latest>,
+    /// Held while the service's configuration is changed.
+    service_lock: Mutex<()>,
+    follower: Option<shared_binary::Follower>,
 }
 
 /// This host's paths and related settings.
@@ -138,6 +148,9 @@ impl Executor {
             needed_binaries: Arc::default(),
             last_pruned: std::sync::Mutex::default(),
             is_in_rotation: AtomicBool::new(false),
+            latest: watch::Sender::default(),
+            service_lock: Mutex::default(),
+            follower: None,
             prefetch: std::sync::Mutex::default(),
         }
     }
@@ -199,17 +212,19 @@ impl Executor {
                 let staged = self
                     .stage(target, running.as_deref(), url, *timeout, cancel)
                     .await?;
-                self.relocate().await?;
+                self.check_service().await?;
                 Ok(staged)
             }
             Effect::CheckBackup { digest, restore } => {
                 if let Some(backup) = restore {
                     self.check_can_restore(backup).await?;
                 }
-                self.relocate().await?;
                 self.stage_rollback(digest).await
             }
-            Effect::Drain { hooks, timeout } => self.drain(hooks, *timeout).await,
+            Effect::Drain { hooks, timeout } => {
+                self.before_drain().await?;
+                self.drain(hooks, *timeout).await
+            }
             Effect::WaitDrained { timeout } => self.wait_drained(*timeout).await,
             Effect::Undrain => self.undrain().await,
             Effect::Flush {
@@ -271,6 +286,8 @@ impl HostEffects for Executor {
 
     fn persist_ledger(&self, ledger: &Ledger) -> BoxFuture<'_, Result<(), files::Error>> {
         self.record_needed(ledger);
+        self.latest
+            .send_modify(|it| it.ledger = Some(ledger.clone()));
         self.is_in_rotation.store(ledger.ready, Ordering::Relaxed);
         let (file, ledger) = (self.ledger.clone(), ledger.clone());
         Box::pin(run_blocking(move || file.save(&ledger)))
@@ -293,6 +310,7 @@ impl HostEffects for Executor {
     fn probe(&self, drained: bool, timeout: Millis) -> BoxFuture<'_, HealthProbe> {
         Box::pin(async move {
             let probe = self.probe_database(drained, timeout).await;
+            self.latest.send_modify(|it| it.probe = Some(probe.clone()));
             if self.has_restart_guard() {
                 self.role_recorder.record(&probe, self.link.peers()).await;
             }
@@ -306,6 +324,10 @@ impl HostEffects for Executor {
         probe: &'a HealthProbe,
         switch: &'a ReadinessSwitch,
     ) -> BoxFuture<'a, Sample> {
+        // A restarted daemon may not save its ledger for a long time.
+        self.latest.send_modify(|it| {
+            it.ledger.get_or_insert_with(|| ledger.clone());
+        });
         self.hook_runner.run_missed_after_start(ledger, probe);
         Box::pin(async move {
             let sample = self.build_sample(ledger, probe, switch).await;
@@ -316,6 +338,29 @@ impl HostEffects for Executor {
 
     fn renew_drain(&self) -> BoxFuture<'_, Result<(), adapter::Error>> {
         Box::pin(async move { self.adapter.drain(&self.link.peers()).await })
+    }
+
+    fn before_drain(&self) -> BoxFuture<'_, Result<(), Failure>> {
+        // An operator's drain restarts nothing.
+        if self.latest.borrow().updating_to().is_none() {
+            return Box::pin(async { Ok(()) });
+        }
+        Box::pin(self.prepare_service(false))
+    }
+
+    fn after_update(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            while self.follow_shared().await == Ok(true) {
+                sleep(SHARED_POLL_INTERVAL).await;
+            }
+        })
+    }
+
+    fn maintain_service(&self) -> BoxFuture<'_, Result<(), Unknown>> {
+        Box::pin(async move {
+            let followed = self.follow_shared().await;
+            followed.and(self.clean_up_service().await)
+        })
     }
 
     fn protector(&self) -> Option<&Protector> {

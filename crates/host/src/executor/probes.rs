@@ -248,6 +248,7 @@ impl Executor {
                     .or(probe.manager.problem.clone())
                     .or(hold)
                     .or_else(|| self.hook_runner.problem(ledger.step()))
+                    .or_else(|| self.follower.as_ref()?.problem())
                     .or_else(|| switch.stale_poll_warning()),
                 rehearsal: self.protector.as_ref().and_then(Protector::last_rehearsal),
                 rehearsing: self.protector.is_some() && ledger.is_rehearsing(),

@@ -22,9 +22,9 @@ impl Executor {
         stays_down: bool,
     ) -> Result<EffectOutput, Failure> {
         fail_point("stop.before");
-        self.relocate().await?;
-        self.crashes.begin_restart();
         let stays_down = self.hold_start().await? || stays_down;
+        self.prepare_service(stays_down).await?;
+        self.crashes.begin_restart();
         self.release_restart_guard().await;
         let stopped = self
             .process

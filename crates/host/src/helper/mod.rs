@@ -37,8 +37,8 @@ use self::file_jobs::{FileJob, Location};
 use self::trial::TrialJob;
 use crate::adapter::Adapter;
 use crate::installation::install::Install;
-use crate::process::ProcessIdentity;
-use crate::process::relocation::Relocation;
+use crate::process::{ProcessIdentity, ServiceChange};
+use crate::shared_binary::replace::Replacement;
 use crate::storage::files::{describe, io_context};
 use crate::storage::{files, json_file};
 
@@ -60,8 +60,9 @@ pub enum Job {
     },
     /// Refuses clients, stores the writes that peers replicate meanwhile, and replays them.
     Listen(listener::Settings),
-    /// Points the process manager's saved configuration at the install path.
-    Relocate(Relocation),
+    CheckService(ServiceChange),
+    ChangeService(ServiceChange),
+    ReplaceShared(Replacement),
 }
 
 /// Wraps a job or a result, because `json_file` stores only JSON objects.
@@ -124,7 +125,10 @@ pub async fn execute(
     fn to_json(result: impl Serialize) -> Value {
         serde_json::to_value(result).unwrap_or_default()
     }
-    let directory = files::parent(path);
+    fn outcome(result: Result<(), impl ToString>) -> Value {
+        to_json(result.map_err(|error| Unknown::failed(error.to_string())))
+    }
+    let (directory, probe) = (files::parent(path), adapter.probe_arguments());
     let result = match job {
         Job::Trial(trial) if isolated => {
             return trial::run_isolated(&trial, adapter, install).await;
@@ -133,7 +137,9 @@ pub async fn execute(
             files::remove_durably(path).map_err(describe)?;
             return listener::run(settings, directory).await;
         }
-        Job::Relocate(job) => to_json(job.apply(install).await.map_err(Unknown::failed)),
+        Job::CheckService(change) => outcome(change.check(install, probe).await),
+        Job::ChangeService(change) => outcome(change.apply(install, probe).await),
+        Job::ReplaceShared(replacement) => outcome(replacement.apply()),
         Job::ProbeSandbox => to_json(sandbox::probe().await),
         Job::ProbeListener => to_json(listener::probe().await.map_err(Unknown::unavailable)),
         Job::Trial(trial) => {

@@ -40,7 +40,7 @@ impl Install {
         Self { shared, ..self }
     }
 
-    pub(crate) fn shared(&self) -> Option<&Path> {
+    pub fn shared(&self) -> Option<&Path> {
         self.shared.as_deref()
     }
 

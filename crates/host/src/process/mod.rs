@@ -13,11 +13,13 @@
 //!
 //! `subprocess` runs hooks and other configured commands, and `lock` allows one executor per host.
 
+mod change;
 mod command;
 mod dependents;
 pub mod detect;
 mod error;
 mod external;
+pub mod hand_back;
 mod idle;
 pub mod launch;
 mod launch_inputs;
@@ -52,9 +54,9 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 pub use systemd::Systemd;
 
+pub use self::change::{ChangeError, ServiceChange, ServiceNeeds};
 pub use self::external::ExternalManager;
 pub(crate) use self::idle::recent_senders;
-use self::relocation::PendingRelocation;
 pub use self::stop::{StopMethod, StopSignal};
 use crate::binary::{DigestCache, KnownDigest};
 use crate::storage::files;
@@ -79,9 +81,14 @@ pub trait ProcessManager: Send + Sync + 'static {
     /// keep it stopped.
     fn check_can_stay_stopped(&self) -> BoxFuture<'_, Result<(), Error>>;
 
-    /// Returns the change that moves the database from a shared binary to its own, if one is due.
-    fn pending_relocation(&self) -> BoxFuture<'_, Result<Option<PendingRelocation>, Error>> {
-        Box::pin(async { Ok(None) })
+    /// Returns what the service lacks for a planned restart, from the cached status if there is one.
+    fn service_needs(&self) -> BoxFuture<'_, Result<ServiceNeeds, Error>> {
+        Box::pin(async { Ok(ServiceNeeds::default()) })
+    }
+
+    /// Returns the change that removes what a plan added to the service only for its duration.
+    fn pending_cleanup(&self) -> Option<ServiceChange> {
+        None
     }
 
     /// Passes on the known digest of the installed file, so that a manager which verifies the

@@ -1,21 +1,21 @@
 //! Moves a database from a binary that several nodes share to its own copy.
 //!
-//! 1. `adopt` copies the running binary to the install path.
-//! 2. Before the first swap, the root helper applies a `Relocation`: it points the manager's saved
+//! 1. `adopt` copies the running binary to the install path, and the daemon keeps that copy current.
+//! 2. After the rehearsals, the root helper applies a `Relocation`: it points the manager's saved
 //!    configuration at that copy. A reboot now starts the same release from the new path.
 //! 3. The update's restart starts the install path.
 //!
-//! The shared file can therefore be started only until another release first runs. It is never
-//! replaced or locked.
+//! The shared file is never locked. `crate::shared_binary` replaces it once every node has moved.
 
-use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 
+use aegis_updates_fail_point::fail_point;
 use serde::{Deserialize, Serialize};
 
 use super::detect::{DetectedManager, detect_manager};
-use super::{Systemd, pm2, proc, systemd};
-use crate::binary::install::attributes;
+use super::{ChangeError, Systemd, pm2, proc, systemd};
+use crate::binary::install::{attributes, start_lock};
 use crate::installation::install::{Install, resolve};
 use crate::storage::files::{self, describe, io_context};
 
@@ -27,24 +27,44 @@ pub enum Relocation {
     Systemd { unit: String },
 }
 
-/// A move that is not known to be complete.
-#[non_exhaustive]
-pub struct PendingRelocation {
-    pub relocation: Relocation,
-    /// Whether the running manager already starts the install path.
-    pub is_loaded: bool,
-}
-
 impl Relocation {
-    /// Changes the saved configuration durably, without a restart. Safe to repeat.
-    pub(crate) async fn apply(self, install: &Install) -> Result<(), String> {
-        if !install.program().is_file() {
-            return Err("that file is missing; copy the running binary there".to_owned());
-        }
+    /// Whether only the node's restart remains of the move. Blocking.
+    pub(crate) fn is_saved(&self, install: &Install) -> bool {
         match self {
-            Self::Pm2 { name, home } => pm2::dump::set_program(&home, &name, install).await,
-            Self::Systemd { unit } => Systemd::new(&unit).set_program(install).await,
+            Self::Pm2 { name, home } => pm2::dump::has_left_shared(home, name, install),
+            // systemd's saved configuration is the loaded one.
+            Self::Systemd { .. } => false,
         }
+    }
+
+    /// Fails unless the service could execute the install path. Changes nothing.
+    pub(crate) async fn check(
+        &self,
+        install: &Install,
+        probe: &[String],
+    ) -> Result<(), ChangeError> {
+        match self {
+            // An earlier check allowed the update that took the lock.
+            _ if start_lock::is_locked(install) => Ok(()),
+            Self::Pm2 { name, home } => pm2::dump::check_executable(home, name, install),
+            Self::Systemd { unit } => Systemd::new(unit).check_bind(install, probe).await,
+        }
+    }
+
+    /// Changes the saved configuration durably, without a restart. Safe to repeat.
+    pub(crate) async fn apply(
+        &self,
+        install: &Install,
+        probe: &[String],
+    ) -> Result<(), ChangeError> {
+        self.check(install, probe).await?;
+        fail_point("move.copied");
+        match self {
+            Self::Pm2 { name, home } => pm2::dump::set_program(home, name, install).await?,
+            Self::Systemd { unit } => Systemd::new(unit).bind(install).await?,
+        }
+        fail_point("move.saved");
+        Ok(())
     }
 }
 
@@ -77,27 +97,30 @@ pub(super) fn describe_unmovable(program: Option<&Path>) -> String {
 /// Copies the binary that process `pid` runs, with its owner and mode. An existing `install_path`
 /// is kept, because it may hold a later release.
 pub async fn copy_running_binary(pid: u32, install_path: &Path) -> Result<(), String> {
+    if install_path.exists() {
+        return Ok(());
+    }
     let path = install_path.to_owned();
-    files::run_blocking(move || {
-        if path.exists() {
-            return Ok(());
-        }
-        let temporary = files::sibling_path(&path, ".", ".copying");
-        let failed = |error| describe(io_context("copy the running binary to", &path)(error));
-        let copy = || {
-            files::create_public_dirs(files::parent(&path)).map_err(failed)?;
-            files::remove_durably(&temporary).map_err(describe)?;
-            let mut running = proc::open_executable(pid).map_err(failed)?;
-            let mut file = File::create_new(&temporary).map_err(failed)?;
-            std::io::copy(&mut running, &mut file).map_err(failed)?;
-            attributes::preserve(&running, &file, &path).map_err(|error| error.to_string())?;
-            // This also makes the new directories durable.
-            rustix::fs::syncfs(&file).map_err(|errno| failed(errno.into()))?;
-            files::rename_durably(&temporary, &path).map_err(describe)
-        };
-        copy().inspect_err(|_| drop(std::fs::remove_file(&temporary)))
-    })
-    .await
+    let copied = files::run_blocking(move || install_running_binary(pid, &path));
+    copied.await.map_err(describe)
+}
+
+/// Atomically replaces `path` with the binary that process `pid` runs. Blocking.
+pub(crate) fn install_running_binary(pid: u32, path: &Path) -> Result<(), files::Error> {
+    let temporary = files::sibling_path(path, ".", ".copying");
+    let copy = || {
+        files::create_public_dirs(files::parent(path))?;
+        let mut running = proc::open_executable(pid)?;
+        let mut file = files::create_exclusive(&temporary, 0o600)?;
+        io::copy(&mut running, &mut file)?;
+        attributes::preserve(&running, &file, path).map_err(io::Error::other)?;
+        // This also makes the new directories durable.
+        Ok(rustix::fs::syncfs(&file)?)
+    };
+    copy()
+        .map_err(io_context("copy the running binary to", path))
+        .and_then(|()| files::rename_durably(&temporary, path))
+        .inspect_err(|_| drop(std::fs::remove_file(&temporary)))
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ use aegis_updates_core::host_machine::AppliedState;
 use aegis_updates_core::plans::spec::{DrainExpiry, Release};
 use aegis_updates_core::releases::repository::Repository;
 use aegis_updates_core::state_machine::commands::release::roll_newest;
+use aegis_updates_core::state_machine::restart;
 use aegis_updates_host::adapter::Peer;
 use aegis_updates_host::agent::cluster_link::{ClusterLink, ProposalError};
 use aegis_updates_host::binary::fetch::peer_fetch;
@@ -95,6 +96,15 @@ impl ClusterLink for AgentLink {
         let node = state.nodes.get(&self.node);
         node.map(|node| handover::facts(&state, node))
             .unwrap_or_default()
+    }
+
+    fn is_quarantined(&self, binary: Digest) -> bool {
+        let state = self.member_service.replica().state();
+        state.quarantine.contains_key(&binary)
+    }
+
+    fn version_of(&self, binary: Digest) -> Option<String> {
+        restart::version_of(&self.member_service.replica().state(), binary)
     }
 
     fn origins(&self) -> Vec<String> {

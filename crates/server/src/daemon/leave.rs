@@ -2,24 +2,37 @@
 //! running. The configuration file is kept, so that the host can join again.
 
 use std::collections::BTreeSet;
-use std::{fs, io};
+use std::path::PathBuf;
+use std::{fmt, fs, io};
 
-use aegis_updates_host::binary;
 use aegis_updates_host::installation::marker;
+use aegis_updates_host::process::hand_back::{self, Step};
 use aegis_updates_host::process::lock::ExecutorLock;
+use aegis_updates_host::process::relocation::Relocation;
 use aegis_updates_host::storage::files;
 use aegis_updates_host::storage::files::io_context;
+use aegis_updates_host::{binary, copies};
 
 use super::data_directory::DataDirectory;
 use super::identity::Identity;
 use crate::config::Config;
+use crate::config::database::{Database, Manager};
+
+/// What `leave` has removed, and what remains on the host.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Departure {
+    data_dir: PathBuf,
+    binary: PathBuf,
+    steps: Vec<Step>,
+    copies: Vec<PathBuf>,
+}
 
 /// Removes the data directory, the control socket, staged releases and the ownership marker (the
-/// file that names the managing cluster). Returns descriptions of the removed directory and marker
-/// to show the user.
+/// file that names the managing cluster).
 ///
 /// Fails if the daemon is running. Most of its file operations block.
-pub async fn leave(config: &Config) -> Result<Vec<String>, String> {
+pub async fn leave(config: &Config) -> Result<Departure, String> {
     let dirs = DataDirectory::of(config);
     let describe = |error: files::Error| format!("{error}: {}", error.source);
     let loaded = Identity::load(&dirs.data_dir, &config.node.name);
@@ -34,8 +47,10 @@ pub async fn leave(config: &Config) -> Result<Vec<String>, String> {
     let _lock = lock.map_err(|error| {
         format!("stop the daemon on this host first; the database will keep running ({error})")
     })?;
-    // Delete the staged release and the unused release directories.
     let install = config.database.install();
+    let steps = hand_back::run(service(&config.database), &install).await;
+    let steps = steps.map_err(|error| error.to_string())?;
+    // Delete the staged release and the unused release directories.
     let discarded = binary::discard(&install).await;
     discarded.map_err(|error| error.to_string())?;
     // The empty set and 0 mean that no directory is protected and no spare ones are kept.
@@ -56,8 +71,44 @@ pub async fn leave(config: &Config) -> Result<Vec<String>, String> {
             _ => {}
         }
     }
-    Ok(vec![
-        dirs.data_dir.display().to_string(),
-        format!("the ownership marker next to {}", binary_path.display()),
-    ])
+    let data = config.database.data();
+    Ok(Departure {
+        data_dir: dirs.data_dir,
+        binary: binary_path.into(),
+        steps,
+        copies: data.iter().flat_map(|it| copies::store_paths(it)).collect(),
+    })
+}
+
+fn service(database: &Database) -> Option<Relocation> {
+    let unit = database.unit.clone()?;
+    match database.manager? {
+        Manager::Systemd => Some(Relocation::Systemd { unit }),
+        Manager::Pm2 => Some(Relocation::Pm2 {
+            name: unit,
+            home: database.pm2_home.clone()?,
+        }),
+        _ => None,
+    }
+}
+
+impl fmt::Display for Departure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (data_dir, binary) = (self.data_dir.display(), self.binary.display());
+        write!(
+            f,
+            "Removed {data_dir} and the ownership marker next to {binary}. The database was not stopped."
+        )?;
+        for path in self.copies.iter().map(|path| path.display()) {
+            write!(
+                f,
+                "\nKept the data copies in {path}. They can hold records that the database no longer has."
+            )?;
+        }
+        if !self.steps.is_empty() {
+            write!(f, "\n\nTo manage the database by hand again:")?;
+        }
+        let mut steps = (1..).zip(&self.steps);
+        steps.try_for_each(|(number, step)| write!(f, "\n{number}. {step}"))
+    }
 }

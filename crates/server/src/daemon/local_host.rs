@@ -27,6 +27,7 @@ use aegis_updates_host::executor::{HostPaths, SINGLE_BINARY_RELEASE};
 use aegis_updates_host::process::ProcessManager;
 use aegis_updates_host::protection::catalog::Catalog;
 use aegis_updates_host::protection::preview::DataPreview;
+use aegis_updates_host::shared_binary::{self, Neighbors};
 use aegis_updates_host::storage::files;
 use aegis_updates_host::trust;
 use aegis_updates_host::trust::VerifiedRepository;
@@ -72,6 +73,7 @@ pub(crate) struct DaemonHost {
     pub data_preview: Option<DataPreview>,
     /// The copies of the data directory. `None` in the same case.
     pub catalog: Option<Catalog>,
+    pub neighbors: Neighbors,
 }
 
 impl LocalHost for DaemonHost {
@@ -144,10 +146,14 @@ impl LocalHost for DaemonHost {
 
     fn data_cautions(&self) -> BoxFuture<'_, Vec<String>> {
         Box::pin(async move {
-            match &self.data_preview {
+            let mut warnings = match &self.data_preview {
                 Some(data) => data.warnings().await,
                 None => Vec::new(),
-            }
+            };
+            let (install, neighbors) = (self.paths.install.clone(), self.neighbors.clone());
+            let shared = move || shared_binary::preview_warning(install.shared()?, &neighbors());
+            warnings.extend(files::run_blocking(shared).await);
+            warnings
         })
     }
 
@@ -352,6 +358,7 @@ mod tests {
                 run_checks: Arc::new(|| Box::pin(async { Vec::new() })),
                 data_preview: None,
                 catalog: None,
+                neighbors: Arc::new(Vec::new),
                 readiness: ReadinessSwitch::new(State::Ready, ""),
                 paths: HostPaths {
                     install: path.join("server").into(),

@@ -26,6 +26,7 @@ mod listeners;
 mod local_host;
 pub mod login;
 mod memory;
+mod neighbors;
 mod ownership;
 mod probe_commands;
 mod raft_runtime;

@@ -273,6 +273,7 @@ async fn start_control_plane(
             let (config, path) = (config.clone(), config_path.to_owned());
             Arc::new(move || host::process_manager(&config, &path))
         },
+        neighbors: super::neighbors::of(config, config_path),
         data_preview: Some(DataPreview::new(
             adapter.clone(),
             super::data_helper::helper(config, config_path),

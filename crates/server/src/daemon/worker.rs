@@ -92,7 +92,10 @@ impl Worker<'_> {
             Ok((config.checks, config.hooks))
         };
         let hook_runner = HookRunner::new(self.config.node.name.to_string(), Arc::new(load_hooks));
-        let effects = effects.with_hooks(hook_runner).with_protector(protector);
+        let effects = effects
+            .with_hooks(hook_runner)
+            .with_protector(protector)
+            .with_neighbors(super::neighbors::of(self.config, self.config_path));
         let driver = Driver {
             host: Host::new(self.initial_ledger),
             effects: Arc::new(effects),

@@ -26,10 +26,12 @@ use tokio::time::{Instant, sleep, timeout};
 use super::dependents::Dependents;
 use super::detect::{DetectedManager, describe_move, detect_manager, serving_process};
 use super::launch_inputs::LaunchInputs;
-use super::relocation::{PendingRelocation, Relocation};
+use super::relocation::Relocation;
 use super::start_attempt::{Decision, StartAttempt};
+use super::systemd::stop_guard::StopGuard;
 use super::{
-    Error, FAILURE_LOG_LINES, ProcessIdentity, ProcessManager, StopMethod, format_failure, proc,
+    Error, FAILURE_LOG_LINES, ProcessIdentity, ProcessManager, ServiceChange, ServiceNeeds,
+    StopMethod, format_failure, proc,
 };
 use crate::installation::install::Install;
 use crate::process::subprocess;
@@ -105,6 +107,11 @@ pub trait ServiceBackend: Send + Sync + 'static {
         None
     }
 
+    /// See `ProcessManager::pending_cleanup`.
+    fn pending_cleanup(&self) -> Option<ServiceChange> {
+        None
+    }
+
     /// Changes the service's program and restarts it gracefully, in a single request. Returns
     /// `false` and does nothing if the manager takes the program from its saved configuration.
     fn restart_from<'a>(&'a self, _program: &'a Path) -> BoxFuture<'a, Result<bool, Error>> {
@@ -145,6 +152,8 @@ pub struct ServiceStatus {
     pub drift: Option<String>,
     /// Why the manager cannot safely stop the database and keep it stopped.
     pub stop_blocker: Option<String>,
+    /// What a plan can add to the service because of `stop_blocker`, and has not added yet.
+    pub(super) missing_guard: Option<StopGuard>,
     /// The number of automatic restarts since the manager last reset its counter.
     pub restart_count: u64,
     /// The manager may still be working on a start, so a missing process does not show an exit.
@@ -166,6 +175,7 @@ impl ServiceStatus {
             last_exit: None,
             drift: None,
             stop_blocker: None,
+            missing_guard: None,
             restart_count: 0,
             is_start_pending: false,
             setup_failure: None,
@@ -194,8 +204,6 @@ pub struct ExternalManager {
     stop_record_path: PathBuf,
     /// The file that records the `LaunchInputs` of the running process.
     baseline_path: PathBuf,
-    /// An empty file that exists once the database has moved from a shared binary to its own.
-    relocated_path: PathBuf,
     dependents: Dependents,
     stop_method: StopMethod,
     port: Option<u16>,
@@ -216,7 +224,6 @@ impl ExternalManager {
             install: install.into(),
             stop_record_path: data_dir.join("told-to-end.json"),
             baseline_path: data_dir.join("launch-inputs.json"),
-            relocated_path: data_dir.join("relocated"),
             dependents: Dependents::new(data_dir),
             stop_method: StopMethod::default(),
             port: None,
@@ -349,12 +356,17 @@ impl ExternalManager {
             return Ok(());
         }
         let status = self.refresh_status().await?;
+        // The plan failed to extend the timeout, so systemd could kill the database.
+        let is_unguarded = status.missing_guard == Some(StopGuard::LongerTimeout);
+        if is_unguarded && stays_down {
+            self.check_can_stay_stopped().await?;
+        }
         self.dependents
             .record(&*self.backend, Some(identity))
             .await?;
         self.record_stop(identity).await?;
         let stop = async {
-            match status.auto_restart {
+            match status.auto_restart || is_unguarded {
                 _ if stays_down => self.backend.stop().await,
                 _ if self.leave_shared(&status).await? => Ok(()),
                 true => identity
@@ -443,10 +455,7 @@ impl ExternalManager {
         let (status, problem) = match status {
             Ok(status) => (
                 Some(status),
-                identity.and_then(|ProcessIdentity { pid, .. }| {
-                    let orphaned = self.backend.orphan_warning(pid);
-                    orphaned.or_else(|| self.shared_start_warning(pid))
-                }),
+                identity.and_then(|it| self.backend.orphan_warning(it.pid)),
             ),
             Err(error) => (None, Some(error.to_string())),
         };
@@ -473,8 +482,12 @@ impl ProcessManager for ExternalManager {
         Box::pin(self.find())
     }
 
-    fn pending_relocation(&self) -> BoxFuture<'_, Result<Option<PendingRelocation>, Error>> {
-        Box::pin(self.find_pending_relocation())
+    fn service_needs(&self) -> BoxFuture<'_, Result<ServiceNeeds, Error>> {
+        Box::pin(self.find_needs())
+    }
+
+    fn pending_cleanup(&self) -> Option<ServiceChange> {
+        self.backend.pending_cleanup()
     }
 
     fn check_can_stay_stopped(&self) -> BoxFuture<'_, Result<(), Error>> {
@@ -541,7 +554,6 @@ impl ProcessManager for ExternalManager {
                 .filter(|identity| identity.is_running());
             if let Some(running) = running {
                 self.dependents.start(&*self.backend, running).await?;
-                self.record_relocation(running).await?;
             }
             Ok(None)
         })

@@ -1,42 +1,69 @@
-//! Tracks whether the database has left a shared binary. `process::relocation` describes the move.
+//! Finds what the service lacks for a planned restart, and restarts a database that has to leave a
+//! shared binary. `process::relocation` describes the move.
 
 use super::{ExternalManager, ServiceStatus};
-use crate::process::relocation::{PendingRelocation, describe_unmovable};
-use crate::process::{Error, ProcessIdentity, proc};
+use crate::process::relocation::{Relocation, describe_unmovable};
+use crate::process::systemd::stop_guard::StopGuard;
+use crate::process::{Error, ServiceChange, ServiceNeeds, StopSignal, pm2};
 use crate::storage::files;
 
 impl ExternalManager {
-    pub(super) async fn find_pending_relocation(&self) -> Result<Option<PendingRelocation>, Error> {
-        let Some(relocation) = self.install.shared().and(self.backend.relocation()) else {
-            return Ok(None);
+    pub(super) async fn find_needs(&self) -> Result<ServiceNeeds, Error> {
+        let Some(service) = self.backend.relocation() else {
+            return Ok(ServiceNeeds::default());
         };
         let cached = self.cache().status.clone();
         let status = match cached {
             Some((_, status)) => status,
             None => self.refresh_status().await?,
         };
-        let process = self.cache().identity;
-        let runs_shared = process.is_some_and(|it| proc::runs_shared(it.pid, &self.install));
-        let starts_shared = self.starts_shared(&status);
-        if !runs_shared && !starts_shared && self.relocated_path.exists() {
-            return Ok(None);
+        Ok(ServiceNeeds {
+            starts_shared: self.starts_shared(&status),
+            stops_through_manager: !status.auto_restart,
+            stop_guard: self.stop_guard(&service, &status),
+            relocation: self.must_move(&service, &status).await?.then_some(service),
+        })
+    }
+
+    fn stop_guard(&self, service: &Relocation, status: &ServiceStatus) -> Option<ServiceChange> {
+        let (Relocation::Systemd { unit }, Some(guard)) = (service, status.missing_guard) else {
+            return None;
+        };
+        // A stop through systemd would bypass the configured hook or signal.
+        let method = &self.stop_method;
+        let is_custom = !method.command.is_empty() || method.signal != StopSignal::default();
+        let guard = match is_custom && status.auto_restart {
+            true => StopGuard::StartCondition,
+            false => guard,
+        };
+        let unit = unit.clone();
+        Some(ServiceChange::GuardStop { unit, guard })
+    }
+
+    async fn must_move(&self, service: &Relocation, status: &ServiceStatus) -> Result<bool, Error> {
+        if self.install.shared().is_none() {
+            return Ok(false);
         }
         let program = status.program.as_deref();
-        let is_loaded = program.is_some_and(|program| self.install.is_own(program));
-        if !is_loaded && !starts_shared {
-            let (cause, own) = (
-                describe_unmovable(program),
-                self.install.program().display(),
-            );
-            return Err(Error::Manager {
-                manager: self.backend.name(),
-                why: format!("{cause}; make the service start {own}"),
-            });
+        match service.clone() {
+            _ if self.starts_shared(status) => Ok(true),
+            _ if !program.is_some_and(|program| self.install.is_own(program)) => {
+                let (cause, own) = (
+                    describe_unmovable(program),
+                    self.install.program().display(),
+                );
+                Err(Error::Manager {
+                    manager: self.backend.name(),
+                    why: format!("{cause}; make the service start {own}"),
+                })
+            }
+            Relocation::Systemd { .. } => Ok(false),
+            Relocation::Pm2 { name, home } => {
+                let install = self.install.clone();
+                let is_saved = move || pm2::dump::has_left_shared(&home, &name, &install);
+                Ok(!files::run_blocking(is_saved).await)
+            }
         }
-        Ok(Some(PendingRelocation {
-            relocation,
-            is_loaded,
-        }))
     }
 
     fn starts_shared(&self, status: &ServiceStatus) -> bool {
@@ -53,33 +80,5 @@ impl ExternalManager {
         let restarted = self.backend.restart_from(self.install.program()).await;
         self.cache().status = None;
         restarted
-    }
-
-    /// Records the move once `running` was started from the install path.
-    pub(super) async fn record_relocation(&self, running: ProcessIdentity) -> Result<(), Error> {
-        if self.install.shared().is_none() {
-            return Ok(());
-        }
-        let (install, path) = (self.install.clone(), self.relocated_path.clone());
-        files::run_blocking(move || {
-            let runs_own = proc::executable_path(running.pid).is_some_and(|it| install.is_own(&it));
-            if runs_own && !path.exists() {
-                files::write_durably(&path, b"", 0o600).map_err(Error::Io)?;
-            }
-            Ok(())
-        })
-        .await
-    }
-
-    /// Reports a database that had moved, and was then started from the shared binary again.
-    pub(super) fn shared_start_warning(&self, pid: u32) -> Option<String> {
-        let shared = self.install.shared()?.display();
-        let own = self.install.program().display();
-        (proc::runs_shared(pid, &self.install) && self.relocated_path.exists()).then(|| {
-            format!(
-                "the database was started from the shared binary {shared}, which may be older than its data. Set its \
-                 program to {own} in the ecosystem file or unit. The next plan that restarts the node moves it back"
-            )
-        })
     }
 }

@@ -4,57 +4,127 @@
 //! state of every other application, such as a node that is stopped for its update.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{Access, AtFlags, FlockOperation, Mode, OFlags, flock};
 use rustix::io::Errno;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::{pm2_daemon, relocated_settings};
 use crate::installation::install::Install;
-use crate::storage::files::{self, describe};
-use crate::system::session::as_user;
+use crate::process::{ChangeError, proc};
+use crate::storage::files::{self, io_context};
+use crate::system::session::{Owner, as_user};
 
 /// PM2 reads the second file if the first is missing or damaged.
 const FILES: [&str; 2] = ["dump.pm2", "dump.pm2.bak"];
+const FILE_BYTES_MAX: u64 = 64 << 20;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// PM2's user controls the files in its home, so they are accessed with that user's rights.
+fn other_user(owner: &Owner) -> Option<&Owner> {
+    Some(owner).filter(|it| it.user != rustix::process::geteuid().as_raw())
+}
+
+/// Returns the programs in the saved entries of application `name`, if they can be read. Blocking.
+pub(crate) fn saved_programs(home: &Path, name: &str) -> Option<Vec<PathBuf>> {
+    let daemon = pm2_daemon(home)?;
+    let mut programs = Vec::new();
+    for file in FILES {
+        let entries = as_user(other_user(&daemon.owner), || read(&home.join(file))).ok()?;
+        let entries = entries.iter().filter(|entry| entry["name"] == name);
+        programs.extend(entries.filter_map(|it| it["pm_exec_path"].as_str().map(PathBuf::from)));
+    }
+    Some(programs)
+}
+
+/// Whether a reboot is known not to start application `name` from the shared binary. Blocking.
+pub(crate) fn has_left_shared(home: &Path, name: &str, install: &Install) -> bool {
+    saved_programs(home, name).is_some_and(|all| !all.iter().any(|it| install.is_shared(it)))
+}
+
+/// Fails unless the application's user can execute the install path, as PM2 sees it. Blocking.
+pub(crate) fn check_executable(
+    home: &Path,
+    name: &str,
+    install: &Install,
+) -> Result<(), ChangeError> {
+    let daemon = pm2_daemon(home).ok_or_else(|| ChangeError::NoPm2 { home: home.into() })?;
+    // Root's PM2 can start an application as another user.
+    let is_application = |pid: &u32| {
+        proc::parent(*pid) == Some(daemon.pid)
+            && proc::environment(*pid).is_some_and(|it| it.get("name").is_some_and(|it| it == name))
+    };
+    let application = proc::processes().into_iter().flatten().find(is_application);
+    let owner = application.and_then(proc::owner_and_file_limit);
+    let owner = owner.map_or(daemon.owner, |(owner, _)| owner);
+    let root = PathBuf::from(format!("/proc/{}/root", daemon.pid));
+    let root = File::open(&root).map_err(io_context("open", &root))?;
+    let path = install.program();
+    let access = || {
+        let relative = path.strip_prefix("/").unwrap_or(path);
+        Ok(rustix::fs::accessat(
+            &root,
+            relative,
+            Access::EXEC_OK,
+            AtFlags::EACCESS,
+        )?)
+    };
+    as_user(other_user(&owner), access).map_err(|_| ChangeError::NotExecutable {
+        user: owner.user,
+        path: path.into(),
+    })
+}
+
 /// Replaces the shared path with the install path in the saved entries of application `name`.
-pub(crate) async fn set_program(home: &Path, name: &str, install: &Install) -> Result<(), String> {
-    let failed = |error: io::Error| format!("{}: {error}", home.display());
-    let daemon = pm2_daemon(home).ok_or_else(|| failed(io::Error::other("PM2 is not running")))?;
-    // PM2's user controls these paths, so they are accessed with that user's rights.
-    let owner = Some(&daemon.owner).filter(|it| it.user != rustix::process::geteuid().as_raw());
-    let directory = as_user(owner, || File::open(home)).map_err(failed)?;
+pub(crate) async fn set_program(
+    home: &Path,
+    name: &str,
+    install: &Install,
+) -> Result<(), ChangeError> {
+    let failed = |error| io_context("edit the process list in", home)(error);
+    let daemon = pm2_daemon(home).ok_or_else(|| ChangeError::NoPm2 { home: home.into() })?;
+    let owner = other_user(&daemon.owner);
+    // The dot makes a pipe fail instead of blocking.
+    let directory = as_user(owner, || File::open(home.join("."))).map_err(failed)?;
     // The other nodes' daemons edit the same files.
     let deadline = Instant::now() + LOCK_TIMEOUT;
     while let Err(errno) = flock(&directory, FlockOperation::NonBlockingLockExclusive) {
         if errno != Errno::WOULDBLOCK || Instant::now() > deadline {
-            return Err(describe(files::errno_context("lock", home)(errno)));
+            return Err(files::errno_context("lock", home)(errno).into());
         }
         sleep(LOCK_POLL_INTERVAL).await;
     }
     for file in FILES {
         let edited = as_user(owner, || Ok(edit(&home.join(file), name, install)));
-        edited.map_err(failed)?.map_err(describe)?;
+        edited.map_err(failed)??;
     }
     // An earlier attempt may have been killed between its rename and its sync.
-    directory.sync_all().map_err(failed)
+    Ok(directory.sync_all().map_err(failed)?)
+}
+
+/// Returns the saved entries. PM2 starts nothing from a missing or truncated file.
+fn read(path: &Path) -> io::Result<Vec<Value>> {
+    let file = match rustix::fs::open(path, OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()) {
+        Err(Errno::NOENT) => return Ok(Vec::new()),
+        opened => File::from(opened?),
+    };
+    if file.metadata()?.len() > FILE_BYTES_MAX {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    match serde_json::from_str(&io::read_to_string(file.take(FILE_BYTES_MAX))?) {
+        Err(error) if error.is_eof() => Ok(Vec::new()),
+        entries => Ok(entries?),
+    }
 }
 
 fn edit(path: &Path, name: &str, install: &Install) -> Result<(), files::Error> {
-    let bytes = files::read_if_present(path)?.unwrap_or_default();
-    let mut entries: Vec<Value> = match serde_json::from_slice(&bytes) {
-        Ok(entries) => entries,
-        // PM2 starts nothing from a missing or truncated file.
-        Err(error) if error.is_eof() => return Ok(()),
-        Err(error) => return Err(files::io_context("parse", path)(error.into())),
-    };
+    let mut entries = read(path).map_err(io_context("read", path))?;
     let mut is_changed = false;
     for entry in entries.iter_mut().filter(|entry| entry["name"] == name) {
         let program = entry["pm_exec_path"].as_str().map(Path::new);

@@ -24,6 +24,7 @@ use self::daemon::pm2_daemon;
 use super::external::{ServiceBackend, ServiceState, ServiceStatus, run, run_unchecked};
 use super::launch_inputs::LaunchInputs;
 use super::relocation::Relocation;
+use super::systemd::shell_quote;
 use super::{Error, proc};
 use crate::installation::install::Install;
 use crate::storage::files;
@@ -223,7 +224,7 @@ impl ProcessEntry {
         let watches_files = !matches!(watch, Value::Null | Value::Bool(false));
         // PM2's default `kill_timeout` is 1,600 ms.
         let kills_early = as_number(&kill_timeout).unwrap_or(1_600) < MIN_KILL_TIMEOUT_MS;
-        let name = &self.name;
+        let name = shell_quote(&self.name);
         let stop_blocker = kills_early.then(|| {
             format!(
                 "PM2 could kill the database while it is saving data; run `{pm2} restart {name} --kill-timeout {MIN_KILL_TIMEOUT_MS}`. {DRAIN_FIRST}"
@@ -258,6 +259,7 @@ impl ProcessEntry {
                 .map(|code| format!("exit status {code}")),
             drift,
             stop_blocker,
+            missing_guard: None,
             restart_count: restart_time,
             is_start_pending: false,
             setup_failure: None,
@@ -271,7 +273,11 @@ impl ServiceBackend for Pm2 {
     }
 
     fn log_command(&self) -> String {
-        format!("{} logs {}", pm2_shell_command(&self.home), self.name)
+        format!(
+            "{} logs {}",
+            pm2_shell_command(&self.home),
+            shell_quote(&self.name)
+        )
     }
 
     fn log_tail(&self, lines: usize) -> BoxFuture<'_, Result<String, Error>> {
@@ -298,7 +304,7 @@ impl ServiceBackend for Pm2 {
         Some(format!(
             "{} restart {}",
             pm2_shell_command(&self.home),
-            self.name
+            shell_quote(&self.name)
         ))
     }
 
@@ -397,6 +403,7 @@ mod tests {
             last_exit: None,
             drift: None,
             stop_blocker: status_of("\"status\":\"online\"").stop_blocker,
+            missing_guard: None,
             restart_count: 4,
             is_start_pending: false,
             setup_failure: None,
@@ -420,6 +427,16 @@ mod tests {
         let drift = status_of("\"status\":\"online\",\"autorestart\":false").drift;
         assert!(drift.unwrap().contains("--kill-timeout"));
         assert!(pm2.parse_process_list("[]").is_err());
+    }
+
+    #[test]
+    fn suggested_commands_quote_the_name() {
+        let pm2 = Pm2::new("my db".to_owned(), PathBuf::from("/srv/.pm2"));
+        let status = pm2.parse_process_list(r#"[{"name":"my db","pm2_env":{"status":"online"}}]"#);
+        let blocker = status.unwrap().stop_blocker;
+        for command in [blocker, pm2.start_command(), Some(pm2.log_command())] {
+            assert!(command.unwrap().contains(" 'my db'"));
+        }
     }
 
     #[test]

@@ -5,9 +5,11 @@
 //! `setup` recognizes a start that failed before the database was executed.
 
 mod drift;
+pub(super) mod drop_in;
 mod ownership;
 pub(super) mod program;
 mod setup;
+pub(super) mod stop_guard;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -17,19 +19,22 @@ use futures_util::future::BoxFuture;
 use tokio::process::Command;
 
 use self::drift::DirectProcess;
+use self::drop_in::DropIn;
 pub use self::ownership::{started_process, unit_of};
+use self::stop_guard::StopGuard;
 use super::detect::DetectedManager;
 use super::external::{ServiceBackend, ServiceState, ServiceStatus, run};
 use super::launch_inputs::LaunchInputs;
 use super::relocation::Relocation;
-use super::{Error, proc};
+use super::{Error, ServiceChange, proc};
 use crate::installation::install::Install;
 use crate::storage::files;
 
 /// The shortest safe `TimeoutStopSec`. The database may need this long to save its data.
 const MIN_STOP_TIMEOUT: Duration = Duration::from_secs(300);
 const PROPERTIES: &str = "LoadState,ActiveState,SubState,Job,MainPID,NRestarts,Restart,RestartUSec,KillMode,TimeoutStopUSec,\
-    Result,ExecStartPre,ExecStart,ExecMainCode,ExecMainStatus,Environment,EnvironmentFiles";
+    Result,ExecStartPre,ExecStart,ExecMainCode,ExecMainStatus,Environment,EnvironmentFiles,BindReadOnlyPaths,DropInPaths,\
+    Transient,RefuseManualStart,RefuseManualStop,RuntimeDirectoryPreserve";
 /// The properties that list the units which systemd stops together with this one: those with
 /// `Requires=`, `Requisite=`, `BindsTo=` or `PartOf=` on it.
 const DEPENDENTS: [&str; 4] = ["RequiredBy", "RequisiteOf", "BoundBy", "ConsistsOf"];
@@ -71,7 +76,7 @@ impl Properties {
 }
 
 pub struct Systemd {
-    unit: String,
+    pub(super) unit: String,
 }
 
 impl Systemd {
@@ -127,6 +132,8 @@ struct UnitProcesses {
     direct: Option<DirectProcess>,
     launch_inputs: LaunchInputs,
     setup_failure: Option<String>,
+    /// Whether this process may add a drop-in.
+    is_root: bool,
 }
 
 impl UnitProcesses {
@@ -151,6 +158,7 @@ impl UnitProcesses {
             direct,
             launch_inputs: inputs.unwrap_or_default(),
             setup_failure: setup::failure(properties, programs),
+            is_root: rustix::process::geteuid().is_root(),
         }
     }
 }
@@ -171,8 +179,12 @@ fn service_status(unit: &str, properties: &Properties, processes: UnitProcesses)
         && properties.get("SubState") != "exited";
     let is_wrapped = processes.database.is_some() && processes.database != properties.main_pid();
     let stop_blocker = stop_blocker(unit, properties, is_wrapped);
+    let missing_guard = StopGuard::missing(unit, properties, gets_signal(properties, is_wrapped))
+        .filter(|_| stop_blocker.is_some() && processes.is_root);
     // Without automatic restarts, every update stops the database through systemd.
-    let unsafe_restart = stop_blocker.clone().filter(|_| !auto_restart);
+    let unsafe_restart = stop_blocker
+        .clone()
+        .filter(|_| !auto_restart && missing_guard != Some(StopGuard::LongerTimeout));
     let changes = || processes.direct.as_ref()?.drift(unit, properties);
     ServiceStatus {
         pid: processes.database,
@@ -183,10 +195,20 @@ fn service_status(unit: &str, properties: &Properties, processes: UnitProcesses)
         drift: unsafe_restart.or_else(changes),
         launch_inputs: processes.launch_inputs,
         stop_blocker,
+        missing_guard,
         restart_count: properties.get("NRestarts").parse().unwrap_or(0),
         last_exit: properties.last_exit(),
         is_start_pending: !properties.get("Job").is_empty(),
         setup_failure: processes.setup_failure,
+    }
+}
+
+/// Whether `systemctl stop` sends SIGTERM to the database.
+fn gets_signal(properties: &Properties, is_wrapped: bool) -> bool {
+    match properties.get("KillMode") {
+        "none" => false,
+        "process" | "mixed" => !is_wrapped,
+        _ => true,
     }
 }
 
@@ -196,9 +218,7 @@ fn stop_blocker(unit: &str, properties: &Properties, is_wrapped: bool) -> Option
     let timeout = properties.get("TimeoutStopUSec");
     let kills_early = parse_time_span(timeout).is_some_and(|after| after < MIN_STOP_TIMEOUT);
     let kill_mode = properties.get("KillMode");
-    let (why, settings) = if kill_mode == "none"
-        || (is_wrapped && matches!(kill_mode, "process" | "mixed"))
-    {
+    let (why, settings) = if !gets_signal(properties, is_wrapped) {
         let why =
             format!("with KillMode={kill_mode}, systemd would not send SIGTERM to the database");
         (why, "KillMode=control-group\nTimeoutStopSec=300")
@@ -299,7 +319,10 @@ impl ServiceBackend for Systemd {
                 properties.hide_relocation(&install);
                 let processes =
                     UnitProcesses::read(&unit, &properties, &install.executable_paths());
-                service_status(&unit, &properties, processes)
+                ServiceStatus {
+                    program: properties.mounted_program(&install),
+                    ..service_status(&unit, &properties, processes)
+                }
             });
             Ok(status.await)
         })
@@ -367,6 +390,12 @@ impl ServiceBackend for Systemd {
         Some(Relocation::Systemd { unit })
     }
 
+    fn pending_cleanup(&self) -> Option<ServiceChange> {
+        let unit = self.unit.clone();
+        let is_guarded = DropIn::Stop.path(&unit).exists();
+        is_guarded.then_some(ServiceChange::RemoveStopGuard { unit })
+    }
+
     fn stop(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(self.run_systemctl(&["stop", "--no-block"]))
     }
@@ -421,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn short_stop_timeout_is_drift_without_automatic_restarts() {
+    fn short_stop_timeout_is_drift_without_root_and_automatic_restarts() {
         let status = direct_status(ACTIVE, "/x/db --port 1");
         assert_eq!((status.drift, status.restart_count), (None, 2));
         for policy in ["no", "on-failure", "on-abnormal"] {

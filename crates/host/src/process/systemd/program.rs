@@ -1,14 +1,25 @@
-//! Reads the program in a unit's `ExecStart=`, and changes it with a drop-in file.
+//! Reads the program that a unit starts, and mounts a node's private copy in its place.
+//!
+//! Unlike a second `ExecStart=`, the mount leaves the operator's later edits in effect, and works in
+//! a unit that may execute only certain paths.
 
 use std::path::{Path, PathBuf};
 
-use super::{Properties, Systemd, run, shell_quote, systemctl};
-use crate::installation::install::Install;
-use crate::process::{Error, proc};
-use crate::storage::files::{self, describe, io_context};
+use tokio::process::Command;
 
-/// Sorts after the usual names, such as `override.conf`, so that it takes precedence.
-const DROP_IN: &str = "zz-aegis-updates-binary.conf";
+use super::drop_in::{DropIn, plain_path};
+use super::{Properties, Systemd, systemctl};
+use crate::installation::install::Install;
+use crate::process::change::BindObstacle;
+use crate::process::external::run_unchecked;
+use crate::process::{ChangeError, proc};
+
+/// The settings that decide whether a unit can execute a file.
+const ACCESS_SETTINGS: &str = "User,Group,SupplementaryGroups,DynamicUser,PrivateUsers,ProtectSystem,ProtectHome,\
+    NoExecPaths,ExecPaths,InaccessiblePaths,TemporaryFileSystem,BindPaths,BindReadOnlyPaths";
+/// The exit statuses of systemd.exec(5) for a failed `execve` and a failed mount.
+const EXIT_EXEC: i32 = 203;
+const EXIT_NAMESPACE: i32 = 226;
 
 /// Returns the program that `unit` starts. Blocking.
 pub(crate) fn query(unit: &str) -> Option<PathBuf> {
@@ -24,6 +35,41 @@ impl Properties {
         Some(fields.split_once(" ; ")?.0.into())
     }
 
+    /// Like `program`, but returns the private copy if that is mounted there. Blocking.
+    pub(super) fn mounted_program(&self, install: &Install) -> Option<PathBuf> {
+        let (program, own) = (self.program()?, install.program());
+        let is_mounted = install.shared().is_some_and(|shared| {
+            let mount = format!("{}:{}", own.display(), shared.display());
+            self.get("BindReadOnlyPaths").contains(&mount) && install.is_shared(&program)
+        });
+        Some(if is_mounted { own.into() } else { program })
+    }
+
+    /// Finds a command of the unit that would not work with a read-only mount at `shared`.
+    fn bind_obstacle(&self, shared: &Path) -> Option<BindObstacle> {
+        let is_privileged = |command: &str| {
+            let flags = command.rsplit(" ; ").find(|it| it.starts_with("flags="));
+            flags.is_some_and(|flags| flags.contains("privileged"))
+        };
+        let changes_binary = |command: &str| {
+            let words = || command.split(' ').map(Path::new);
+            let has =
+                |names: &[&str]| words().any(|it| names.iter().any(|name| it.ends_with(name)));
+            let is_recursive = has(&["-R", "--recursive"]);
+            has(&["chown", "chgrp", "chmod", "setcap", "cp", "mv", "install"])
+                && words().any(|it| {
+                    it == shared || is_recursive && it.has_root() && shared.starts_with(it)
+                })
+        };
+        if is_privileged(self.get("ExecStartEx")) {
+            return Some(BindObstacle::Privileged);
+        }
+        let mut commands = self.get("ExecStartPreEx").lines();
+        commands
+            .any(|it| changes_binary(it) && !is_privileged(it))
+            .then_some(BindObstacle::ChangesBinary)
+    }
+
     /// While the shared binary still runs, restores its name in the command line, so that the move
     /// to the install path does not count as drift. Blocking.
     pub(super) fn hide_relocation(&mut self, install: &Install) {
@@ -37,71 +83,67 @@ impl Properties {
 }
 
 impl Systemd {
-    /// Makes the unit start the install path from its next start on.
-    pub(crate) async fn set_program(&self, install: &Install) -> Result<(), String> {
-        let (unit, text) = (&self.unit, |error: Error| error.to_string());
-        let is_moved = |loaded: &Properties| loaded.program().is_some_and(|it| install.is_own(&it));
-        let loaded = self.show(unit, "ExecStart,NeedDaemonReload").await;
-        let loaded = loaded.map_err(text)?;
-        if is_moved(&loaded) {
-            return Ok(());
-        }
-        let directory = PathBuf::from(format!("/etc/systemd/system/{unit}.d"));
-        let path = directory.join(DROP_IN);
-        // The reload would apply edits that the drift check has not seen.
-        if loaded.get("NeedDaemonReload") == "yes" && !path.exists() {
-            return Err(format!(
-                "{unit} has changed on disk; run `systemctl daemon-reload`"
-            ));
-        }
-        // Unlike `show`, `cat` keeps quotes, variables and specifiers.
-        let mut cat = systemctl();
-        cat.args(["cat", "--", unit]);
-        let unit_text = run("systemd", cat).await.map_err(text)?;
-        let advice = format!("change the program in ExecStart= of {unit}");
-        let contents = drop_in(&unit_text, install.program())
-            .ok_or_else(|| format!("the command cannot be rewritten; {advice}"))?;
-        files::create_public_dirs(&directory)
-            .map_err(io_context("create", &directory))
-            .and_then(|()| files::sync_parent(&directory))
-            .and_then(|()| files::write_durably(&path, contents.as_bytes(), 0o644))
-            .map_err(describe)?;
-        let mut reload = systemctl();
-        reload.arg("daemon-reload");
-        run("systemd", reload).await.map_err(text)?;
-        if is_moved(&self.properties().await.map_err(text)?) {
-            Ok(())
-        } else {
-            Err(format!("another drop-in overrides {DROP_IN}; {advice}"))
+    fn cannot_bind(&self, install: &Install, why: BindObstacle) -> ChangeError {
+        let (unit, own) = (self.unit.clone(), install.program().into());
+        ChangeError::CannotBind { unit, own, why }
+    }
+
+    fn bind_setting(&self, install: &Install) -> Result<String, ChangeError> {
+        match plain_path(install.program()).zip(install.shared().and_then(plain_path)) {
+            Some((own, shared)) => Ok(format!("BindReadOnlyPaths=\"{own}\":\"{shared}\"")),
+            None => Err(self.cannot_bind(install, BindObstacle::UnusualPath)),
         }
     }
-}
 
-/// Returns a drop-in that repeats the unit's only `ExecStart=` command with another program.
-fn drop_in(unit_text: &str, program: &Path) -> Option<String> {
-    let program = program.to_str().filter(|it| shell_quote(it) == *it)?;
-    let lines = unit_text.lines();
-    let lines = lines.filter(|line| !line.trim_start().starts_with(['#', ';']));
-    let text = lines.collect::<Vec<_>>().join("\n").replace("\\\n", " ");
-    let settings = text.lines().rev().filter_map(|line| line.split_once('='));
-    // An empty value discards the commands before it.
-    let mut commands = settings
-        .filter(|(name, _)| name.trim() == "ExecStart")
-        .map(|(_, value)| value.trim())
-        .take_while(|value| !value.is_empty());
-    let (Some(command), None) = (commands.next(), commands.next()) else {
-        return None;
-    };
-    let (first_word, arguments) = match command.chars().next()? {
-        quote @ ('"' | '\'') => command.strip_prefix(quote)?.split_once(quote)?,
-        _ => command.split_once([' ', '\t']).unwrap_or((command, "")),
-    };
-    let flags = first_word.chars().take_while(|it| "@-:+!".contains(*it));
-    let (flags, arguments) = (flags.collect::<String>(), arguments.trim_start());
-    Some(format!(
-        "# Written by aegis-updates to give this node its own binary. Change its arguments here.\n\
-         [Service]\nExecStart=\nExecStart={flags}{program} {arguments}\n"
-    ))
+    /// Executes the mounted copy with the arguments `probe`, in a transient unit that has this
+    /// unit's restrictions.
+    pub(crate) async fn check_bind(
+        &self,
+        install: &Install,
+        probe: &[String],
+    ) -> Result<(), ChangeError> {
+        self.check_reloadable().await?;
+        let shared = install.shared().unwrap_or(install.program());
+        let commands = self.show(&self.unit, "ExecStartEx,ExecStartPreEx").await?;
+        if let Some(why) = commands.bind_obstacle(shared) {
+            return Err(self.cannot_bind(install, why));
+        }
+        let mut command = Command::new("systemd-run");
+        command.args([
+            "--quiet",
+            "--collect",
+            "--wait",
+            "--property=RuntimeMaxSec=10",
+        ]);
+        command.args([
+            "--property=StandardOutput=null",
+            "--property=StandardError=null",
+        ]);
+        for (name, values) in self.show(&self.unit, ACCESS_SETTINGS).await?.0 {
+            command.args(values.lines().map(|it| format!("--property={name}={it}")));
+        }
+        command.arg(format!("--property={}", self.bind_setting(install)?));
+        command.arg(shared).args(probe);
+        // The binary's own status does not matter, because it lacks the unit's variables.
+        match run_unchecked("systemd", command).await?.status.code() {
+            Some(EXIT_EXEC) => Err(self.cannot_bind(install, BindObstacle::NotExecutable)),
+            Some(EXIT_NAMESPACE) => Err(self.cannot_bind(install, BindObstacle::NoMount)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes the unit start the install path from its next start on.
+    pub(crate) async fn bind(&self, install: &Install) -> Result<(), ChangeError> {
+        let text = format!(
+            "# aegis-updates gives this node its own copy of the shared binary.\n[Service]\n{}\n",
+            self.bind_setting(install)?
+        );
+        self.add(DropIn::Bind, &text).await?;
+        match self.properties().await?.mounted_program(install) {
+            Some(program) if install.is_own(&program) => Ok(()),
+            _ => Err(self.cannot_bind(install, BindObstacle::Overridden)),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -109,17 +151,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn drop_in_changes_only_the_program() {
-        for (unit, expected) in [
-            ("ExecStart=/db 'a b' $X %i", Some("/own 'a b' $X %i")),
-            ("ExecStart = -/db -a\\\n# note\n-b", Some("-/own -a -b")),
-            ("ExecStart=\"/my db\" -a\nExecStartPost=/x", Some("/own -a")),
-            ("ExecStart=/x\nExecStart=\nExecStart=/db", Some("/own ")),
-            ("ExecStart=/db\nExecStart=/x", None),
+    fn commands_that_defeat_the_mount_are_found() {
+        use BindObstacle::{ChangesBinary, Privileged};
+        for (name, command, flags, expected) in [
+            ("ExecStartEx", "/opt/db", "", None),
+            ("ExecStartEx", "/opt/db", "privileged", Some(Privileged)),
+            ("ExecStartPreEx", "/opt/db --help", "", None),
+            (
+                "ExecStartPreEx",
+                "/bin/chmod +x /opt/db",
+                "",
+                Some(ChangesBinary),
+            ),
+            (
+                "ExecStartPreEx",
+                "/bin/chown -R a /opt",
+                "",
+                Some(ChangesBinary),
+            ),
+            ("ExecStartPreEx", "/bin/chown -R a /opt", "privileged", None),
+            ("ExecStartPreEx", "/bin/chown -R a /opt/data", "", None),
+            ("ExecStartPreEx", "/bin/chown a /opt", "", None),
         ] {
-            let text = drop_in(unit, Path::new("/own")).unwrap_or_default();
-            let last_line = text.lines().last().unwrap_or_default();
-            assert_eq!(last_line.strip_prefix("ExecStart="), expected, "{unit}");
+            let output = format!("{name}={{ path=/x ; argv[]={command} ; flags={flags} ; pid=0 }}");
+            let obstacle = Properties::parse(&output).bind_obstacle(Path::new("/opt/db"));
+            assert_eq!(obstacle, expected, "{output}");
         }
+    }
+
+    #[test]
+    fn path_cannot_add_a_setting() {
+        let install = Install::from(Path::new("/own")).with_shared(Some("/db\nUser=root".into()));
+        Systemd::new("a").bind_setting(&install).unwrap_err();
     }
 }

@@ -1,0 +1,126 @@
+//! Decides which binary belongs in a file that several nodes of one host were started from.
+//!
+//! Each node runs a private copy, but the operator's ecosystem file or unit still names the shared
+//! file. That file therefore holds the highest version that any of its nodes runs, so that a start
+//! from it never puts an older binary on newer data (R15).
+
+#[cfg(test)]
+mod tests;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::digest::Digest;
+use crate::base::ids::NodeName;
+use crate::plans::spec::Binary;
+use crate::plans::version::{is_below, parse_reported};
+
+/// What one daemon has learned about its node and the file. It survives a reboot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct History {
+    /// The binary that the node last ran outside an update.
+    pub settled: Option<Binary>,
+    /// The file's content when it was last equal to a node's binary. Any other is the operator's.
+    pub followed: Option<Binary>,
+    /// The file's content when a database that is not a node was last seen running it.
+    pub run_by_other: Option<Digest>,
+}
+
+/// What a daemon reports to the others that share the file.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Sharer {
+    pub history: History,
+    /// The target of the update or rollback that the node is in.
+    pub updating_to: Option<Digest>,
+    /// The node's saved configuration is known to name its private copy.
+    pub has_moved: bool,
+}
+
+/// The nodes of one file. A daemon that does not respond has no report.
+pub type Sharers = [(NodeName, Option<Sharer>)];
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Decision {
+    Keep,
+    /// The file must change, but a reboot would still start a node from it.
+    AwaitMoves,
+    Replace(Binary),
+    /// The file should hold this binary, and an operator has to act.
+    Report(Binary, Obstacle),
+}
+
+/// Why the file is not replaced.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Obstacle {
+    #[error("it was replaced with a binary that no node runs")]
+    OperatorsBinary,
+    #[error("the daemon of {0}, which also uses it, is not responding or is too old")]
+    Unresponsive(NodeName),
+    #[error("that release is quarantined")]
+    Quarantined,
+    #[error("a database that is not a node has run the file, and may hold newer data")]
+    RunByOther,
+}
+
+impl History {
+    /// Records that the file holds a binary that a node runs, if it does.
+    pub fn follow(&mut self, file: Digest, sharers: &Sharers) {
+        if let Some(binary) = known_content(file, sharers) {
+            self.followed = Some(binary.clone());
+        }
+    }
+}
+
+fn responding(sharers: &Sharers) -> impl Iterator<Item = &Sharer> {
+    sharers.iter().filter_map(|(_, sharer)| sharer.as_ref())
+}
+
+fn known_content(file: Digest, sharers: &Sharers) -> Option<&Binary> {
+    responding(sharers)
+        .flat_map(|it| it.history.settled.iter().chain(&it.history.followed))
+        .find(|binary| binary.digest == file)
+}
+
+/// Returns the binary that belongs in the file. Among equal versions, the current content stays.
+pub fn highest(file: Digest, sharers: &Sharers) -> Option<&Binary> {
+    responding(sharers)
+        .filter_map(|it| it.history.settled.as_ref())
+        .max_by_key(|it| (parse_reported(&it.version), it.digest == file))
+}
+
+/// Decides what to do with a shared file whose content has the digest `file`.
+pub fn decide(
+    file: Digest,
+    sharers: &Sharers,
+    is_quarantined: impl Fn(Digest) -> bool,
+) -> Decision {
+    let Some(wanted) = highest(file, sharers).filter(|it| it.digest != file) else {
+        return Decision::Keep;
+    };
+    let report = |obstacle| Decision::Report(wanted.clone(), obstacle);
+    let Some(current) = known_content(file, sharers) else {
+        return report(Obstacle::OperatorsBinary);
+    };
+    let unresponsive = sharers.iter().find(|(_, sharer)| sharer.is_none());
+    if is_below(&wanted.version, &current.version) {
+        // A node whose binary is unknown or changing may need the newer one.
+        let is_unsettled = |it: &Sharer| it.updating_to.is_some() || it.history.settled.is_none();
+        if unresponsive.is_some() || responding(sharers).any(is_unsettled) {
+            return Decision::Keep;
+        }
+        if responding(sharers).any(|it| it.history.run_by_other == Some(file)) {
+            return report(Obstacle::RunByOther);
+        }
+    }
+    if let Some((node, _)) = unresponsive {
+        report(Obstacle::Unresponsive(node.clone()))
+    } else if is_quarantined(wanted.digest) {
+        report(Obstacle::Quarantined)
+    } else if responding(sharers).all(|it| it.has_moved) {
+        Decision::Replace(wanted.clone())
+    } else {
+        Decision::AwaitMoves
+    }
+}

@@ -1,0 +1,140 @@
+//! The periodic tasks that run beside the driver's loop.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aegis_updates_core::data::status::LostData;
+use aegis_updates_core::host_machine::Input;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::driver::DriverEvent;
+use super::effects::HostEffects;
+
+/// How often to check that the process manager is running. Without it, the database would stay down
+/// after its next crash.
+const MANAGER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the write listener is checked during a plan.
+const LISTENER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Starts the tasks. Dropping the result ends them.
+pub(super) fn spawn(
+    effects: &Arc<dyn HostEffects>,
+    events: &mpsc::UnboundedSender<DriverEvent>,
+) -> JoinSet<()> {
+    let mut tasks = JoinSet::new();
+    tasks.spawn(monitor_process_manager(effects.clone(), events.clone()));
+    tasks.spawn(monitor_memory(effects.clone(), events.clone()));
+    tasks.spawn(monitor_replication(effects.clone(), events.clone()));
+    tasks.spawn(monitor_service(effects.clone()));
+    tasks
+}
+
+async fn monitor_service(effects: Arc<dyn HostEffects>) {
+    // The last error, so that a repeated one is logged only once.
+    let mut last_error = None;
+    loop {
+        sleep(MANAGER_CHECK_INTERVAL * if last_error.is_some() { 5 } else { 1 }).await;
+        let error = effects.maintain_service().await.err();
+        if let Some(why) = error.as_ref().filter(|_| error != last_error) {
+            tracing::warn!(%why, "cannot maintain the database's service");
+        }
+        last_error = error;
+    }
+}
+
+/// Keeps the process manager running, and passes each repair to the state machine to be reported.
+async fn monitor_process_manager(
+    effects: Arc<dyn HostEffects>,
+    events: mpsc::UnboundedSender<DriverEvent>,
+) {
+    // The last error, so that a repeated one is logged only once.
+    let mut last_error = None;
+    loop {
+        sleep(MANAGER_CHECK_INTERVAL).await;
+        match effects.ensure_manager_running().await {
+            Ok(None) => last_error = None,
+            Ok(Some(detail)) => {
+                last_error = None;
+                tracing::warn!("this host {detail}");
+                let _ = events.send(DriverEvent::Input(Input::Repaired { detail }));
+            }
+            Err(error) => {
+                let text = error.to_string();
+                if last_error.as_ref() != Some(&text) {
+                    tracing::error!(%error, "process manager unavailable; the database will not be restarted if it exits");
+                }
+                last_error = Some(text);
+            }
+        }
+    }
+}
+
+/// Imports the exported secrets after an unplanned restart, and reports any that were lost.
+async fn monitor_memory(effects: Arc<dyn HostEffects>, events: mpsc::UnboundedSender<DriverEvent>) {
+    let Some(protector) = effects.protector() else {
+        return;
+    };
+    let mut pause = MANAGER_CHECK_INTERVAL;
+    loop {
+        sleep(pause).await;
+        let report = async {
+            let losses = protector.catch_up().await?;
+            match report_losses(&events, &losses).await {
+                true => protector.confirm_crash_reported().await,
+                false => Ok(()),
+            }
+        };
+        pause = match report.await {
+            Ok(()) => MANAGER_CHECK_INTERVAL,
+            Err(why) => {
+                tracing::warn!(%why, "cannot check or import the secrets after a restart");
+                (pause * 2).min(MANAGER_CHECK_INTERVAL * 30)
+            }
+        };
+    }
+}
+
+/// Keeps the write listener running during a plan, and reports the writes that may have been missed.
+async fn monitor_replication(
+    effects: Arc<dyn HostEffects>,
+    events: mpsc::UnboundedSender<DriverEvent>,
+) {
+    let Some(protector) = effects.protector() else {
+        return;
+    };
+    // The last error, so that a repeated one is logged only once.
+    let mut last_error = None;
+    loop {
+        let is_plan_active = protector.link.active_plan().is_some();
+        let report = async {
+            let losses = protector.watch_replication().await?;
+            match report_losses(&events, &losses).await {
+                true => protector.confirm_losses_reported(&losses).await,
+                false => Ok(()),
+            }
+        };
+        let error = report.await.err();
+        if let Some(why) = error.as_ref().filter(|_| error != last_error) {
+            tracing::warn!(%why, "cannot maintain the write listener");
+        }
+        last_error = error;
+        sleep(if is_plan_active {
+            LISTENER_CHECK_INTERVAL
+        } else {
+            MANAGER_CHECK_INTERVAL
+        })
+        .await;
+    }
+}
+
+/// Returns true if there are losses and they have reached the ledger.
+async fn report_losses(events: &mpsc::UnboundedSender<DriverEvent>, losses: &[LostData]) -> bool {
+    for lost in losses {
+        tracing::warn!("{lost}");
+        let _ = events.send(DriverEvent::Input(Input::DataLost(lost.clone())));
+    }
+    let (done, flushed) = oneshot::channel();
+    !losses.is_empty() && events.send(DriverEvent::Flush(done)).is_ok() && flushed.await.is_ok()
+}

@@ -1,0 +1,64 @@
+//! The newest ledger and probe, for the work that the executor does between actions.
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::fleet::intent::Goal;
+use aegis_updates_core::fleet::observation::IntentResult;
+use aegis_updates_core::host_machine::{HealthProbe, Ledger, Phase};
+use aegis_updates_core::plans::spec::Binary;
+
+/// How long the leader gets to roll a failed node back, before that node counts as left as it is.
+const ROLLBACK_WAIT_MS: u64 = 10_000;
+
+#[derive(Clone, Default)]
+pub(super) struct Latest {
+    pub ledger: Option<Ledger>,
+    pub probe: Option<HealthProbe>,
+}
+
+impl Latest {
+    /// Returns the target of the update or rollback that the leader has granted to this node.
+    pub fn updating_to(&self) -> Option<Digest> {
+        let work = self.ledger.as_ref()?.work.as_ref();
+        match &work.filter(|work| !work.is_answered())?.intent.goal {
+            Goal::Update { target, .. } | Goal::Rollback { target, .. } => Some(target.digest),
+            _ => None,
+        }
+    }
+
+    /// Whether neither a plan nor a recovery is known to be changing the installed binary.
+    pub fn is_idle(&self) -> bool {
+        let is_quiet = |ledger: &Ledger| !ledger.swapped && ledger.in_flight.is_none();
+        self.updating_to().is_none() && self.ledger.as_ref().is_some_and(is_quiet)
+    }
+
+    /// Returns the installed binary, if the node has been left on it.
+    pub fn settled(&self, now_ms: u64) -> Option<Digest> {
+        let (ledger, database) = (self.ledger.as_ref()?, &self.probe.as_ref()?.database);
+        // The release is quarantined only once the failure has reached the log.
+        let has_just_failed = ledger.work.as_ref().is_some_and(|work| {
+            matches!(
+                work.phase,
+                Phase::Answered {
+                    answer: IntentResult::Failed { .. },
+                    ..
+                }
+            ) && (!ledger.outbox.is_empty() || now_ms < work.since_ms + ROLLBACK_WAIT_MS)
+        });
+        let is_left = self.updating_to().is_none() && !ledger.swapped && !has_just_failed;
+        let runs_no_other = database.digest.is_none() || database.digest == database.installed;
+        database.installed.filter(|_| is_left && runs_no_other)
+    }
+
+    /// Returns the running binary, if the database has reported its version.
+    pub fn running(&self) -> Option<Binary> {
+        let database = &self.probe.as_ref()?.database;
+        Some(Binary {
+            version: database.version.clone()?,
+            digest: database.digest?,
+        })
+    }
+
+    pub fn installed(&self) -> Option<Digest> {
+        self.probe.as_ref()?.database.installed
+    }
+}

@@ -1,0 +1,128 @@
+//! Prepares the database's service for a planned restart: moves it off a shared binary, and lets
+//! systemd stop it safely.
+//!
+//! Staging only checks these changes, so that a preview or a refused plan leaves the service alone.
+//! They are made before the drain permit is requested, while the node still serves. The later
+//! actions repeat what is missing, because a `pm2 save` or a reboot in between can undo them.
+
+use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_core::host_machine::{Failure, FailureKind};
+
+use super::Executor;
+use super::failures::process_failure;
+use crate::helper::Job;
+use crate::process::{ServiceChange, ServiceNeeds};
+use crate::storage::files::run_blocking;
+
+impl Executor {
+    /// Fails if `prepare_service` would.
+    pub(super) async fn check_service(&self) -> Result<(), Failure> {
+        let needs = self
+            .process
+            .service_needs()
+            .await
+            .map_err(process_failure)?;
+        let guard = self.needed_guard(&needs, false).await;
+        for change in needs
+            .relocation
+            .map(ServiceChange::Move)
+            .into_iter()
+            .chain(guard)
+        {
+            self.run_job(Job::CheckService(change))
+                .await
+                .map_err(refusal)?;
+        }
+        Ok(())
+    }
+
+    /// `stays_down` is set if the plan needs the manager to keep the database stopped.
+    pub(super) async fn prepare_service(&self, stays_down: bool) -> Result<(), Failure> {
+        self.relocate().await?;
+        let _lock = self.service_lock.lock().await;
+        let needs = self
+            .process
+            .service_needs()
+            .await
+            .map_err(process_failure)?;
+        if let Some(guard) = self.needed_guard(&needs, stays_down).await
+            && let Err(why) = self.change_service(guard).await
+        {
+            tracing::warn!(%why, "cannot prepare the unit, so only the start lock keeps it down");
+        }
+        Ok(())
+    }
+
+    /// Without data checks there is no start lock, so a signal and an automatic restart suffice.
+    async fn needed_guard(&self, needs: &ServiceNeeds, stays_down: bool) -> Option<ServiceChange> {
+        let guard = needs
+            .stop_guard
+            .clone()
+            .filter(|_| self.protector.is_some())?;
+        let is_needed = stays_down
+            || needs.stops_through_manager
+            || self.adapter.as_aegis().is_ok()
+            || self.adapter.is_countable().await != Some(false);
+        is_needed.then_some(guard)
+    }
+
+    /// Points the manager's saved configuration at the private copy, unless it names that already.
+    pub(super) async fn relocate(&self) -> Result<(), Failure> {
+        if self.paths.install.shared().is_none() {
+            return Ok(());
+        }
+        let _lock = self.service_lock.lock().await;
+        let needs = self
+            .process
+            .service_needs()
+            .await
+            .map_err(process_failure)?;
+        let Some(change) = self.unsaved_move(&needs).await else {
+            return Ok(());
+        };
+        match self.change_service(change).await {
+            // This was only a repetition, which must not block a rollback.
+            Err(why) if !needs.starts_shared => tracing::warn!(%why, "failed to save the move"),
+            moved => moved.map_err(refusal)?,
+        }
+        Ok(())
+    }
+
+    pub(super) async fn unsaved_move(&self, needs: &ServiceNeeds) -> Option<ServiceChange> {
+        let (relocation, install) = (needs.relocation.clone()?, self.paths.install.clone());
+        run_blocking(move || {
+            (!relocation.is_saved(&install)).then_some(ServiceChange::Move(relocation))
+        })
+        .await
+    }
+
+    /// Removes what a plan has added to the service, once the plan has ended.
+    pub(super) async fn clean_up_service(&self) -> Result<(), Unknown> {
+        let _lock = self.service_lock.lock().await;
+        let is_idle = self.latest.borrow().is_idle() && self.link.active_plan().is_none();
+        match self.process.pending_cleanup().filter(|_| is_idle) {
+            Some(change) => self.change_service(change).await,
+            None => Ok(()),
+        }
+    }
+
+    pub(super) async fn change_service(&self, change: ServiceChange) -> Result<(), Unknown> {
+        let result = self.run_job(Job::ChangeService(change)).await;
+        self.process.invalidate_cache();
+        result
+    }
+
+    pub(super) async fn run_job(&self, job: Job) -> Result<(), Unknown> {
+        match &self.protector {
+            Some(protector) => protector.helper.run(job).await,
+            None => Err(Unknown::unavailable("this daemon has no root helper")),
+        }
+    }
+}
+
+fn refusal(why: Unknown) -> Failure {
+    Failure {
+        is_own: true,
+        ..Failure::new(FailureKind::Permanent, why.to_string())
+    }
+}

@@ -1,0 +1,310 @@
+//! Keeps a shared file on the highest version that its nodes run, and this node's private copy on
+//! the binary that the operator last started. One pass runs every second.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_core::plans::spec::Binary;
+use aegis_updates_core::plans::version::is_below;
+use aegis_updates_core::shared_binary::{Decision, History, Sharer, decide, highest};
+use tokio::sync::{Mutex, watch};
+use tokio::time::Instant;
+
+use super::Executor;
+use super::latest::Latest;
+use crate::helper::Job;
+use crate::process::{ProcessIdentity, RunningProcess, ServiceNeeds, proc, relocation};
+use crate::shared_binary::problem::{Cause, Problem};
+use crate::shared_binary::replace::Replacement;
+use crate::shared_binary::{Neighbor, Neighbors, servers};
+use crate::storage::files::{io_failure, run_blocking};
+use crate::storage::json_file;
+use crate::system::boot_clock;
+
+/// How long a failed move or replacement is reported before it is tried again.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+const HISTORY_FILE: &str = "shared-binary.json";
+
+pub(super) struct Follower {
+    path: PathBuf,
+    neighbors: Neighbors,
+    /// Held for a whole pass.
+    state: Mutex<State>,
+    problem: watch::Sender<Option<Problem>>,
+}
+
+#[derive(Default)]
+struct State {
+    own: Sharer,
+    /// The history as it is on disk. `None` until it has been read.
+    stored: Option<History>,
+    failure: Option<(Instant, Cause)>,
+}
+
+/// The file and its nodes, as one pass found them.
+struct Survey {
+    file: Digest,
+    members: Vec<Neighbor>,
+    sharers: Vec<(NodeName, Option<Sharer>)>,
+}
+
+impl Follower {
+    pub fn problem(&self) -> Option<String> {
+        Some(self.problem.borrow().as_ref()?.describe(&self.path))
+    }
+}
+
+impl Survey {
+    fn targets(&self) -> impl Iterator<Item = Digest> {
+        self.sharers
+            .iter()
+            .filter_map(|(_, it)| it.as_ref()?.updating_to)
+    }
+
+    /// Returns the highest binary, and the first node that runs it.
+    fn highest(&self) -> Option<(&Binary, &Neighbor)> {
+        let binary = highest(self.file, &self.sharers)?;
+        let runs_it = |it: &Sharer| it.history.settled.as_ref() == Some(binary);
+        let mut sharers = self.sharers.iter();
+        let index = sharers.position(|(_, it)| it.as_ref().is_some_and(runs_it))?;
+        Some((binary, self.members.get(index)?))
+    }
+
+    /// A plan may still correct the file, so nothing is reported during an update.
+    fn problem(&self, cause: Cause) -> Option<Problem> {
+        let (binary, node) = self.highest().filter(|_| self.targets().next().is_none())?;
+        Some(Problem::Differs {
+            version: binary.version.clone(),
+            source: node.install_path.clone(),
+            cause,
+        })
+    }
+}
+
+impl Executor {
+    /// Makes the shared file, if there is one, follow the nodes that `neighbors` lists.
+    pub fn with_neighbors(self, neighbors: Neighbors) -> Self {
+        let follower = self.paths.install.shared().map(|path| Follower {
+            path: path.into(),
+            neighbors,
+            state: Mutex::default(),
+            problem: watch::Sender::default(),
+        });
+        Self { follower, ..self }
+    }
+
+    /// Runs one pass. Returns whether the file has yet to change, and nothing is known to prevent it.
+    pub(super) async fn follow_shared(&self) -> Result<bool, Unknown> {
+        let Some(follower) = &self.follower else {
+            return Ok(false);
+        };
+        let state = &mut *follower.state.lock().await;
+        let latest = self.latest.borrow().clone();
+        let Some(node) = latest.ledger.as_ref().map(|ledger| &ledger.node) else {
+            return Ok(false);
+        };
+        let Some(survey) = self.survey(follower, state, node, &latest).await? else {
+            // Nothing can be started from a file that is missing.
+            follower.problem.send_replace(None);
+            return Ok(false);
+        };
+        let refreshed = self.refresh_copy().await;
+        let decision = decide(survey.file, &survey.sharers, |it| {
+            self.link.is_quarantined(it)
+        });
+        let is_due = matches!(decision, Decision::AwaitMoves | Decision::Replace(_));
+        // The nodes move during the first update, so that the file can follow its soak at once.
+        let must_move = is_due || survey.targets().any(|target| target != survey.file);
+        // One node replaces the file, or reports why it must not.
+        let is_first = survey.highest().is_some_and(|(_, it)| it.name == *node);
+        state
+            .failure
+            .take_if(|(at, _)| !must_move || at.elapsed() >= RETRY_DELAY);
+        if state.failure.is_none() {
+            let mut result = if must_move {
+                self.move_for_shared(&latest).await
+            } else {
+                Ok(())
+            };
+            state.own.has_moved = must_move && result.is_ok();
+            if let Decision::Replace(binary) = &decision
+                && is_first
+                && result.is_ok()
+            {
+                result = self
+                    .replace_shared(&follower.path, survey.file, binary.digest)
+                    .await;
+            }
+            state.failure = result.err().map(|cause| (Instant::now(), cause));
+        }
+        let cause = match decision {
+            Decision::Report(_, obstacle) => is_first.then_some(Cause::Obstacle(obstacle)),
+            _ => state.failure.clone().map(|(_, cause)| cause),
+        };
+        let problem = refreshed.clone().ok().flatten();
+        follower
+            .problem
+            .send_replace(problem.or_else(|| survey.problem(cause?)));
+        refreshed.map(|_| is_due && state.failure.is_none())
+    }
+
+    /// Updates and publishes this node's report, and reads the others. Returns `None` if the file
+    /// cannot be read.
+    async fn survey(
+        &self,
+        follower: &Follower,
+        state: &mut State,
+        node: &NodeName,
+        latest: &Latest,
+    ) -> Result<Option<Survey>, Unknown> {
+        let (path, digests) = (follower.path.clone(), self.digests.clone());
+        let Ok(file) = run_blocking(move || digests.hash_path(&path)).await else {
+            return Ok(None);
+        };
+        if state.stored.is_none() {
+            state.own.history = self.load_history(file).await?;
+            state.stored = Some(History::default());
+        }
+        let mut own = state.own.clone();
+        own.updating_to = latest.updating_to();
+        if let Some(digest) = latest.settled(boot_clock::now_ms()) {
+            let version = latest.running().map(|it| it.version);
+            let version = version.or_else(|| self.link.version_of(digest));
+            let binary = version.map(|version| Binary { version, digest });
+            own.history.settled = binary.or(own.history.settled);
+        }
+
+        let (path, digests) = (follower.path.clone(), self.digests.clone());
+        let (neighbors, node) = (follower.neighbors.clone(), node.clone());
+        let (stored, history_path) = (state.stored.clone(), self.ledger.sibling(HISTORY_FILE));
+        let exchange = move || {
+            let mut members = neighbors();
+            let digest_of = |pid| digests.hash_file(&proc::open_executable(pid).ok()?).ok();
+            let mut servers = servers(&path, &members).into_iter();
+            if servers.any(|it| it.node.is_none() && digest_of(it.pid) == Some(file)) {
+                own.history.run_by_other = Some(file);
+            }
+            own.history.run_by_other.take_if(|digest| *digest != file);
+            members.retain(|it| it.is_member);
+            for member in members.iter().filter(|it| it.name == node) {
+                member.publish(own.clone())?;
+            }
+            let sharers: Vec<_> = members
+                .iter()
+                .map(|it| (it.name.clone(), it.report()))
+                .collect();
+            own.history.follow(file, &sharers);
+            if stored.as_ref() != Some(&own.history) {
+                json_file::write(&history_path, &own.history)?;
+            }
+            Ok((
+                own,
+                Survey {
+                    file,
+                    members,
+                    sharers,
+                },
+            ))
+        };
+        let (own, survey) = run_blocking(exchange).await.map_err(io_failure)?;
+        state.stored = Some(own.history.clone());
+        state.own = own;
+        Ok(Some(survey))
+    }
+
+    async fn load_history(&self, file: Digest) -> Result<History, Unknown> {
+        let path = self.ledger.sibling(HISTORY_FILE);
+        match run_blocking(move || json_file::read(&path)).await {
+            Ok(Some(history)) => return Ok(history),
+            Err(error) if json_file::is_too_new(&error) => return Err(io_failure(error)),
+            Ok(None) | Err(_) => {}
+        }
+        // Release 0.3.0 kept no history, and left the file on the binary that its first plan replaced.
+        let mut history = History::default();
+        let version = self.link.version_of(file);
+        history.followed = version.map(|version| Binary {
+            version,
+            digest: file,
+        });
+        Ok(history)
+    }
+
+    async fn needs(&self) -> Result<ServiceNeeds, Unknown> {
+        let needs = self.process.service_needs().await;
+        needs.map_err(|error| Unknown::failed(error.to_string()))
+    }
+
+    /// Copies the running binary to the install path if it was started from the shared file. A
+    /// reboot could otherwise start the private copy on data that a newer binary has served.
+    async fn refresh_copy(&self) -> Result<Option<Problem>, Unknown> {
+        let Ok(_files) = self.prepared_binary.try_lock() else {
+            return Ok(None);
+        };
+        let latest = self.latest.borrow().clone();
+        let running = latest
+            .running()
+            .filter(|it| latest.installed() != Some(it.digest));
+        let Some(running) = running.filter(|_| latest.is_idle()) else {
+            return Ok(None);
+        };
+        let process = RunningProcess::find(&*self.process, &self.digests).await;
+        let process = process
+            .ok()
+            .flatten()
+            .filter(|it| it.digest == running.digest);
+        let Some(ProcessIdentity { pid, .. }) = process.map(|it| it.identity) else {
+            return Ok(None);
+        };
+        if !self.needs().await?.starts_shared {
+            return Ok(None);
+        }
+        // A plan installed the copy if the cluster knows its version.
+        let planned = latest.installed().and_then(|it| self.link.version_of(it));
+        if planned.is_some_and(|version| is_below(&running.version, &version)) {
+            return Ok(Some(Problem::OlderStart));
+        }
+        tracing::info!(version = running.version, "updating the private copy");
+        let path = self.paths.install.program().to_owned();
+        let copied = run_blocking(move || relocation::install_running_binary(pid, &path));
+        copied.await.map(|()| None).map_err(io_failure)
+    }
+
+    async fn move_for_shared(&self, latest: &Latest) -> Result<(), Cause> {
+        let _lock = self.service_lock.lock().await;
+        let Some(change) = self.unsaved_move(&self.needs().await?).await else {
+            return Ok(());
+        };
+        // The move must not change which binary starts. A stopped node would start the shared one.
+        let (install, digests) = (self.paths.install.clone(), self.digests.clone());
+        let current = match latest.running() {
+            Some(running) => Some(running.digest),
+            None => run_blocking(move || digests.hash_path(install.shared()?).ok()).await,
+        };
+        if latest.updating_to().is_none() && current != self.installed().await.ok().flatten() {
+            return Err(Cause::StaleCopy);
+        }
+        Ok(self.change_service(change).await?)
+    }
+
+    async fn replace_shared(
+        &self,
+        path: &Path,
+        current: Digest,
+        target: Digest,
+    ) -> Result<(), Cause> {
+        let stored = [&self.paths.artifacts, &self.paths.backups];
+        let mut stored = stored.iter().map(|it| it.join(target.to_string()));
+        let source = stored.find(|path| path.exists()).ok_or(Cause::NoRelease)?;
+        let path = path.into();
+        let job = Job::ReplaceShared(Replacement {
+            path,
+            current,
+            source,
+            target,
+        });
+        Ok(self.run_job(job).await?)
+    }
+}

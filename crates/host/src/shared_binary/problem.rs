@@ -1,0 +1,69 @@
+//! What `status` reports about a shared file: the file, the danger and the remedy.
+
+use std::path::{Path, PathBuf};
+
+use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_core::shared_binary::Obstacle;
+
+use crate::process::systemd::shell_quote;
+
+#[derive(Debug, Clone)]
+pub(crate) enum Problem {
+    /// The node was started from the shared file, which was older than its private copy.
+    OlderStart,
+    /// The file should hold `version`, which a node runs from `source`.
+    Differs {
+        version: String,
+        source: PathBuf,
+        cause: Cause,
+    },
+}
+
+#[derive(Debug, Clone, thiserror::Error)]
+pub(crate) enum Cause {
+    #[error(transparent)]
+    Obstacle(Obstacle),
+    #[error("this node is not running its private copy's binary, so it cannot be moved there")]
+    StaleCopy,
+    #[error("this host has no verified copy of that release")]
+    NoRelease,
+    #[error(transparent)]
+    Failed(#[from] Unknown),
+}
+
+impl Problem {
+    pub(crate) fn describe(&self, shared: &Path) -> String {
+        let quote = |path: &Path| shell_quote(&path.to_string_lossy());
+        let shared = quote(shared);
+        let Self::Differs {
+            version,
+            source,
+            cause,
+        } = self
+        else {
+            return format!(
+                "the database was started from the shared binary {shared}, which may be older than its data. The next \
+                 plan that restarts the node moves it back to its private copy"
+            );
+        };
+        let copy = format!("`cp -p --remove-destination {} {shared}`", quote(source));
+        let remedy = match cause {
+            Cause::Obstacle(Obstacle::OperatorsBinary) => format!(
+                "Nodes that have moved to their private copies ignore it. To install it, run \
+                 `aegis-updates roll VERSION --file {shared}`. To discard it, run {copy}"
+            ),
+            Cause::Obstacle(Obstacle::Unresponsive(_)) => "Start or upgrade that daemon".to_owned(),
+            Cause::Obstacle(Obstacle::Quarantined) => {
+                "Run `aegis-updates rollback`, or roll a corrected release".to_owned()
+            }
+            Cause::Obstacle(Obstacle::RunByOther) => {
+                format!("Once that database no longer needs the file, run {copy}")
+            }
+            _ => format!("Correct that, or run {copy}"),
+        };
+        format!(
+            "the shared binary {shared} is not {version}, the highest version that its nodes run: {cause}. A start from \
+             that file has no data checks, and can lose data. {remedy}"
+        )
+    }
+}

@@ -1,0 +1,160 @@
+//! Replaces the shared file, in the root helper.
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_fail_point::fail_point;
+use rustix::fs::{Mode, OFlags};
+use serde::{Deserialize, Serialize};
+
+use crate::binary::DigestCache;
+use crate::binary::install::attributes;
+use crate::binary::install::copy::copy_contents;
+use crate::storage::files;
+use crate::system::session::{Owner, as_user};
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Replacement {
+    pub path: PathBuf,
+    /// The content on which the decision was based.
+    pub current: Digest,
+    /// The release in the daemon's own directory. The database's user can change a private copy.
+    pub source: PathBuf,
+    pub target: Digest,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("it belongs to a package, which you can upgrade instead")]
+    Packaged,
+    #[error("its path leads through a symbolic link")]
+    Link,
+    #[error("another process has locked its directory")]
+    Busy,
+    #[error("it changed during its replacement")]
+    Changed,
+    #[error("this host's copy of that release is damaged")]
+    Damaged,
+    #[error("failed to replace it: {0}")]
+    Io(#[from] io::Error),
+}
+
+impl Replacement {
+    /// Replaces the file atomically, with the rights of its directory's owner. Blocking.
+    pub(crate) fn apply(&self) -> Result<(), Error> {
+        if is_packaged(&self.path) {
+            return Err(Error::Packaged);
+        }
+        let (source, parent) = (open(&self.source)?, files::parent(&self.path));
+        let directory = File::open(parent.join("."))?;
+        // This path still leads to the directory if another user renames a parent.
+        let handle = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
+        if handle.read_link()? != parent || self.path.is_symlink() {
+            return Err(Error::Link);
+        }
+        // The helper of an earlier daemon may still be writing.
+        directory.try_lock().map_err(|_| Error::Busy)?;
+        let path = handle.join(self.path.file_name().unwrap_or_default());
+        let temporary = files::sibling_path(&path, ".", ".aegis-updates-part");
+        let metadata = directory.metadata()?;
+        let owner = Owner {
+            user: metadata.uid(),
+            group: metadata.gid(),
+            groups: vec![fs::symlink_metadata(&path)?.gid()],
+        };
+        let owner = Some(&owner).filter(|it| it.user != 0 && rustix::process::geteuid().is_root());
+        as_user(owner, || {
+            let written = self.write(&source, &temporary, &path);
+            Ok(written.inspect_err(|_| drop(fs::remove_file(&temporary))))
+        })??;
+        fail_point("shared.renamed");
+        Ok(directory.sync_all()?)
+    }
+
+    fn write(&self, source: &File, temporary: &Path, path: &Path) -> Result<(), Error> {
+        let digests = DigestCache::default();
+        let old = open(path)?;
+        if digests.hash_file(&old)? == self.target {
+            return Ok(());
+        }
+        let new = files::create_exclusive(temporary, 0o600)?;
+        copy_contents(source, &new)?;
+        fail_point("shared.written");
+        let (metadata, user) = (old.metadata()?, rustix::process::geteuid());
+        if user.is_root() || user.as_raw() == metadata.uid() {
+            attributes::preserve(&old, &new, &self.path).map_err(io::Error::other)?;
+        } else {
+            // The directory's owner cannot give a file away.
+            fchown(&new, None, Some(metadata.gid()))?;
+            new.set_permissions(Permissions::from_mode(metadata.mode() & 0o777))?;
+        }
+        new.sync_all()?;
+        fail_point("shared.synced");
+        if digests.hash_file(&new)? != self.target {
+            return Err(Error::Damaged);
+        }
+        // A file that is open for writing cannot be executed.
+        drop(new);
+        if digests.hash_file(&open(path)?)? != self.current {
+            return Err(Error::Changed);
+        }
+        Ok(fs::rename(temporary, path)?)
+    }
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    Ok(rustix::fs::open(path, flags, Mode::empty())?.into())
+}
+
+fn is_packaged(path: &Path) -> bool {
+    // A package can list `/bin/x` for a file in `/usr/bin`.
+    let unmerged = path.strip_prefix("/usr").map(|it| Path::new("/").join(it));
+    let queries = [("dpkg-query", "-S"), ("rpm", "-qf"), ("pacman", "-Qo")];
+    unmerged.as_deref().into_iter().chain([path]).any(|path| {
+        queries.iter().any(|(program, flag)| {
+            let output = Command::new(program).arg(flag).arg(path).output();
+            output.is_ok_and(|output| output.status.success())
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_is_replaced_only_as_decided() {
+        for (content, release, expected) in [
+            ("old", "new", "new"),
+            ("new", "new", "new"),
+            ("the operator's", "new", "the operator's"),
+            ("old", "damaged", "old"),
+        ] {
+            let directory = tempfile::tempdir().unwrap();
+            let root = directory.path().canonicalize().unwrap();
+            let job = Replacement {
+                path: root.join("db"),
+                current: Digest::of(b"old"),
+                source: root.join("release"),
+                target: Digest::of(b"new"),
+            };
+            fs::write(&job.path, content).unwrap();
+            fs::set_permissions(&job.path, Permissions::from_mode(0o750)).unwrap();
+            fs::write(&job.source, release).unwrap();
+            // Cargo links its binaries into `deps`.
+            fs::hard_link(&job.path, root.join("deps")).unwrap();
+            assert_eq!(job.apply().is_ok(), expected == "new");
+            assert_eq!(fs::read_to_string(&job.path).unwrap(), expected);
+            assert_eq!(fs::read_to_string(root.join("deps")).unwrap(), content);
+            assert_eq!(job.path.metadata().unwrap().mode() & 0o777, 0o750);
+            assert_eq!(files::entries(&root).unwrap().len(), 3);
+        }
+    }
+}
