@@ -17,6 +17,7 @@ mod interop;
 mod managers;
 mod model_contract;
 mod origins;
+mod other_users;
 mod parsers;
 mod probe_commands;
 mod provenance;

@@ -2,9 +2,9 @@
 //! hard link. The path at which the database's binary is installed must be a plain file, so that
 //! renaming over it really replaces the binary.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use aegis_updates_core::base::digest::Digest;
@@ -13,6 +13,7 @@ use rustix::fs::OFlags;
 use super::verify::FileIdentity;
 use super::{Error, verify};
 use crate::storage::files::io_context;
+use crate::storage::guarded;
 
 /// Hashes the plain file at `path`. Returns `None` if it does not exist.
 pub(super) fn digest_at(path: &Path) -> Result<Option<Digest>, Error> {
@@ -30,11 +31,7 @@ pub(super) fn open_plain(path: &Path) -> Result<Option<File>, Error> {
     let Some(checked_identity) = plain_identity(path)? else {
         return Ok(None);
     };
-    let file = OpenOptions::new()
-        .read(true)
-        .custom_flags(OFlags::NOFOLLOW.bits() as i32)
-        .open(path)
-        .map_err(apply_error("open", path))?;
+    let file = guarded::open_to_modify(path, OFlags::RDONLY).map_err(apply_error("open", path))?;
     let opened_metadata = file.metadata().map_err(apply_error("stat", path))?;
     if FileIdentity::from_metadata(&opened_metadata) != checked_identity {
         return Err(Error::ModifiedConcurrently {

@@ -14,8 +14,8 @@ use tokio::process::Command;
 
 use super::Error;
 use crate::process::lock::ExecutorLock;
-use crate::storage::files;
 use crate::storage::files::io_context;
+use crate::storage::{files, guarded};
 use crate::system::session;
 use crate::system::session::{Owner, ResourceLimits};
 
@@ -69,7 +69,7 @@ impl Probe {
         let output = files::run_blocking(tempfile::tempfile).await;
         let output = output.map_err(staging_error("create an output file for"))?;
         // Another user cannot enter the daemon's directories, but can run an open file.
-        let opened = File::open(binary).map_err(staging_error("open"))?;
+        let opened = guarded::open(binary).map_err(staging_error("open"))?;
         let program = match self.owner {
             Some(_) => format!("/proc/self/fd/{}", opened.as_raw_fd()).into(),
             None => binary.to_owned(),

@@ -1,15 +1,17 @@
 //! Stages a downloaded file: verifies that it is a binary for this host and makes it executable.
 //! The digest is checked before any of the content is parsed.
 
-use std::fs::{File, Permissions};
+use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_fail_point::fail_point;
+use rustix::fs::OFlags;
 
 use super::{Error, elf, verify};
 use crate::storage::files::io_context;
+use crate::storage::guarded;
 use crate::system::background;
 
 /// A verified, executable binary.
@@ -42,7 +44,7 @@ pub async fn stage_binary(path: &Path, expected: &Digest) -> Result<Staged, Erro
 }
 
 fn stage(path: PathBuf, expected: &Digest) -> Result<Staged, Error> {
-    let file = File::open(&path)
+    let file = guarded::open_to_modify(&path, OFlags::RDONLY)
         .map_err(io_context("open", &path))
         .map_err(Error::Staging)?;
     let actual = verify::digest_of(&file)

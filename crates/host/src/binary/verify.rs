@@ -17,12 +17,14 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use super::Error;
-use crate::storage::files;
 use crate::storage::files::io_context;
+use crate::storage::{files, guarded};
 
 /// The read buffer size. Large enough that the cost of system calls is negligible compared to
 /// hashing.
 const CHUNK_SIZE: usize = 256 * 1024;
+/// Far above the size of any release. A sparse file of any size costs its owner nothing.
+const HASHED_SIZE_MAX: u64 = 64 << 30;
 /// Cache capacity, enough for a database's current and previous binaries. A full cache is cleared.
 const CACHE_CAPACITY: usize = 64;
 
@@ -32,6 +34,9 @@ pub fn digest_of(file: &File) -> io::Result<Digest> {
     let mut chunk = vec![0; CHUNK_SIZE];
     let mut offset = 0;
     loop {
+        if file.metadata()?.len() > HASHED_SIZE_MAX {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
         let bytes_read = file.read_at(&mut chunk, offset)?;
         if bytes_read == 0 {
             return Ok(Digest::from_bytes(hasher.finalize().into()));
@@ -55,7 +60,7 @@ pub async fn verify_sha256(path: &Path, expected: &Digest) -> Result<(), Error> 
 }
 
 pub(super) fn verify(path: &Path, expected: &Digest) -> Result<(), Error> {
-    let file = File::open(path)
+    let file = guarded::open(path)
         .map_err(io_context("open", path))
         .map_err(Error::Staging)?;
     let actual = digest_of(&file)
@@ -152,7 +157,7 @@ impl DigestCache {
     /// Returns the digest of `path`, and hashes the file only if it is not cached or has changed.
     /// Blocking.
     pub fn hash_path(&self, path: &Path) -> Result<Digest, files::Error> {
-        let file = File::open(path).map_err(io_context("open", path))?;
+        let file = guarded::open(path).map_err(io_context("open", path))?;
         self.hash_file(&file).map_err(io_context("read", path))
     }
 

@@ -10,6 +10,7 @@ use aegis_updates_fail_point::fail_point;
 use serde::{Deserialize, Serialize};
 
 use crate::storage::files::{self, io_context};
+use crate::storage::guarded;
 use crate::storage::json_file;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,7 +65,8 @@ pub fn claim(install_path: &Path, cluster: &str) -> Result<Claim, Error> {
     files::write_durably(&temporary, &bytes, 0o644).map_err(Error::Io)?;
     // Unlike a rename, a hard link fails if the target exists, so the first daemon wins.
     fail_point("marker.before");
-    let linked = fs::hard_link(&temporary, &marker);
+    let linked =
+        guarded::entry(&temporary).and_then(|from| fs::hard_link(from, guarded::entry(&marker)?));
     fail_point("marker.linked");
     files::remove_durably(&temporary).map_err(Error::Io)?;
     match linked {

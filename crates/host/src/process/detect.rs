@@ -1,11 +1,13 @@
 //! Detects which process manager runs a database, from the process's ancestors and its control
 //! group.
 
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 
 use super::systemd::{started_process, unit_of};
 use super::{pm2, proc};
 use crate::installation::install::Install;
+use crate::system::users;
 
 /// Process managers without a dedicated backend, by the program name in their command line.
 const OTHER_MANAGERS: [&str; 8] = [
@@ -53,7 +55,7 @@ pub fn detect_manager(pid: u32) -> DetectedManager {
             return DetectedManager::Builtin;
         }
         if pm2::is_pm2(parent) {
-            return identify_pm2(pid, &command_line);
+            return identify_pm2(pid, parent, &command_line);
         }
         // The program's name is the first word, or the second if an interpreter runs it.
         let names = command_line
@@ -101,17 +103,26 @@ pub(crate) fn describe_move(pid: u32, actual: &DetectedManager) -> String {
 /// Reads the PM2 process name and `PM2_HOME` from the environment of `pid`.
 ///
 /// The PM2 daemon's process title also has the home, but Node.js truncates a long title, so it is
-/// only a fallback.
-fn identify_pm2(pid: u32, title: &[String]) -> DetectedManager {
+/// only a fallback. A process can claim any home, so that of another user's PM2 is rejected.
+fn identify_pm2(pid: u32, daemon: u32, title: &[String]) -> DetectedManager {
     let title = title.first().map_or("", String::as_str);
     let home_in_title = title
         .rsplit_once('(')
         .and_then(|(_, home)| home.split(')').next());
     let variables = proc::environment(pid).unwrap_or_default();
     let home = variables.get("PM2_HOME").map(String::as_str);
+    let user = users::of_process(daemon).map(|owner| owner.user);
+    let is_plausible = |home: &&str| {
+        let pid_file = Path::new(home).join("pm2.pid").metadata();
+        !pid_file.is_ok_and(|file| Some(file.uid()) != user)
+    };
+    let Some(home) = home.into_iter().chain(home_in_title).find(is_plausible) else {
+        let program = "PM2 with an unknown home".to_owned();
+        return DetectedManager::Other { program };
+    };
     DetectedManager::Pm2 {
         name: variables.get("name").cloned().unwrap_or_default(),
-        home: PathBuf::from(home.or(home_in_title).unwrap_or_default()),
+        home: PathBuf::from(home),
     }
 }
 

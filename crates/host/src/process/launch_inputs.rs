@@ -11,12 +11,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use aegis_updates_core::base::digest::Digest;
-use rustix::fs::{Mode, OFlags};
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
 use super::{ProcessIdentity, proc};
-use crate::storage::json_file;
+use crate::storage::{guarded, json_file};
 
 /// Allows for the rounding of file times and process start times.
 const TIME_TOLERANCE_SECONDS: i64 = 2;
@@ -98,9 +97,7 @@ impl LaunchInputs {
 /// Reads up to `limit` bytes of a regular file. The database's user may control `path`, and must not
 /// be able to block the daemon with a FIFO or a device.
 pub(crate) fn read_start(path: &Path, limit: u64) -> Option<Vec<u8>> {
-    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC | OFlags::NOCTTY;
-    let file = fs::File::from(rustix::fs::open(path, flags, Mode::empty()).ok()?);
-    file.metadata().ok().filter(fs::Metadata::is_file)?;
+    let file = guarded::open(path).ok()?;
     let mut bytes = Vec::new();
     file.take(limit).read_to_end(&mut bytes).ok()?;
     Some(bytes)

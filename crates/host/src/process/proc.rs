@@ -17,6 +17,7 @@ use super::idle;
 use super::socket_table::{self, Entry};
 use crate::installation::install::Install;
 use crate::system::session::Owner;
+use crate::system::users;
 
 /// Limits the walk up a process's ancestors. No real process tree is this deep.
 const DEPTH_MAX: usize = 64;
@@ -148,18 +149,7 @@ pub fn control_group(pid: u32) -> Option<String> {
 
 /// Returns the process's user and groups, and its soft limit on open files.
 pub fn owner_and_file_limit(pid: u32) -> Option<(Owner, Option<u64>)> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let numbers = |name: &str| -> Option<Vec<u32>> {
-        let line = status.lines().find_map(|line| line.strip_prefix(name))?;
-        let words = line.split_ascii_whitespace();
-        words.map(|word| word.parse().ok()).collect()
-    };
-    let owner = Owner {
-        // The columns are the real, effective, saved and file system IDs.
-        user: *numbers("Uid:")?.get(1)?,
-        group: *numbers("Gid:")?.get(1)?,
-        groups: numbers("Groups:")?,
-    };
+    let owner = users::of_process(pid)?;
     let limits = fs::read_to_string(format!("/proc/{pid}/limits")).ok()?;
     let open_files = limits
         .lines()

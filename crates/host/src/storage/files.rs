@@ -1,14 +1,17 @@
 //! File system helpers: atomic and durable writes, errors that name the operation and the path, and
-//! a way to run blocking work from async code.
+//! a way to run blocking work from async code. They resolve paths through `guarded`.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_fail_point::fail_point;
+use rustix::fs::OFlags;
+
+use super::guarded;
 
 /// The size limit of a text file that an operator provides. A system's CA bundle is below 1 MiB.
 const TEXT_SIZE_MAX: u64 = 16 << 20;
@@ -81,6 +84,7 @@ pub fn write_durably(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error> 
 /// Creates an empty file in place of whatever has that name. It never writes through an existing
 /// entry, which another user may have made a link to any file.
 pub(crate) fn create_exclusive(path: &Path, mode: u32) -> io::Result<File> {
+    let path = &guarded::entry(path)?;
     let mut options = OpenOptions::new();
     options.read(true).write(true).create_new(true).mode(mode);
     match options.open(path) {
@@ -92,17 +96,23 @@ pub(crate) fn create_exclusive(path: &Path, mode: u32) -> io::Result<File> {
     }
 }
 
+pub(crate) fn rename(from: &Path, to: &Path) -> Result<(), Error> {
+    guarded::entry(from)
+        .and_then(|from| fs::rename(from, guarded::entry(to)?))
+        .map_err(io_context("rename to", to))
+}
+
 /// Renames a file and syncs the directory of `to`. The directory of `from` is not synced if it is a
 /// different one.
 pub(crate) fn rename_durably(from: &Path, to: &Path) -> Result<(), Error> {
-    fs::rename(from, to).map_err(io_context("rename to", to))?;
+    rename(from, to)?;
     fail_point("files.renamed");
     sync_parent(to)
 }
 
 /// Removes a file and syncs its directory. A missing file is not an error.
 pub fn remove_durably(path: &Path) -> Result<(), Error> {
-    match fs::remove_file(path) {
+    match guarded::entry(path).and_then(fs::remove_file) {
         Ok(()) => {
             fail_point("files.removed");
             sync_parent(path)
@@ -116,7 +126,7 @@ pub fn remove_durably(path: &Path) -> Result<(), Error> {
 /// then.
 pub fn sync_parent(path: &Path) -> Result<(), Error> {
     let directory = parent(path);
-    File::open(directory)
+    guarded::open_with(directory, OFlags::DIRECTORY)
         .and_then(|file| file.sync_all())
         .map_err(io_context("sync the directory", directory))
 }
@@ -132,7 +142,7 @@ pub fn entries(directory: &Path) -> Result<Vec<PathBuf>, Error> {
 
 /// Reads a text file that an operator provides, without the byte order mark that some editors add.
 pub fn read_text(path: &Path) -> io::Result<String> {
-    read_text_from(File::open(path)?)
+    read_text_from(guarded::open_input(path)?)
 }
 
 /// Like `read_text`, for a stream such as stdin.
@@ -158,13 +168,20 @@ pub fn strip_bom(text: &str) -> &str {
 /// Like `read_text`, for a PEM file, whose comments need not be UTF-8. Concatenated files can have
 /// a byte order mark before each block.
 pub fn read_pem(path: &Path) -> io::Result<String> {
-    read_limited(File::open(path)?)
+    read_limited(guarded::open_input(path)?)
         .map(|bytes| String::from_utf8_lossy(&bytes).replace('\u{feff}', ""))
 }
 
-/// Reads a file, or returns `None` if it does not exist.
+/// Reads a file, or returns `None` if it does not exist. Another user's file has a size limit.
 pub fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, Error> {
-    match fs::read(path) {
+    let read = |mut file: File| {
+        if guarded::is_foreign(&file.metadata()?) {
+            return read_limited(file);
+        }
+        let mut bytes = Vec::new();
+        file.read_to_end(&mut bytes).map(|_| bytes)
+    };
+    match guarded::open(path).and_then(read) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(io_context("read", path)(error)),
@@ -183,12 +200,16 @@ pub(crate) fn sibling_path(path: &Path, prefix: &str, suffix: &str) -> PathBuf {
 /// Creates a directory and its missing parents with mode 0755, whatever the umask. The database
 /// usually runs as another user than the daemon, and must be able to enter them.
 pub fn create_public_dirs(path: &Path) -> io::Result<()> {
-    let missing: Vec<&Path> = path.ancestors().take_while(|path| !path.exists()).collect();
-    fs::create_dir_all(path)?;
-    let mode = || std::os::unix::fs::PermissionsExt::from_mode(0o755);
-    missing
-        .into_iter()
-        .try_for_each(|path| fs::set_permissions(path, mode()))
+    let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.is_dir();
+    let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
+    for path in missing.into_iter().rev() {
+        match guarded::create_dir(path) {
+            // Another daemon may be creating the same directories.
+            Err(_) if path.is_dir() => {}
+            created => created?.set_permissions(fs::Permissions::from_mode(0o755))?,
+        }
+    }
+    Ok(())
 }
 
 /// Returns the directory that contains `path`, or `.` for a bare file name.

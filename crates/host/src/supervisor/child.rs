@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use rustix::fs::Access;
 use rustix::process::{Pid, Signal, WaitOptions, pidfd_send_signal, waitpid};
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
@@ -16,8 +17,8 @@ use super::log;
 use super::protocol::ProcessExit;
 use crate::process::launch::Launch;
 use crate::process::{ProcessIdentity, StopSignal, proc};
-use crate::storage::files;
 use crate::storage::files::{Error, io_context};
+use crate::storage::{files, guarded};
 use crate::system::session;
 
 /// How often to check whether an adopted process has exited. A restart after a crash is delayed by
@@ -45,8 +46,9 @@ impl DatabaseProcess {
         let path = log.to_owned();
         let log = files::run_blocking(move || log::open(&path)).await?;
         // `spawn` returns the same error for a missing binary and a missing directory.
-        let metadata = tokio::fs::metadata(&launch.working_dir).await;
-        metadata.map_err(io_context(
+        let path = launch.working_dir.clone();
+        let pin = move || path.metadata().and(guarded::pin(&path, Access::EXEC_OK));
+        let working_dir = files::run_blocking(pin).await.map_err(io_context(
             "enter the working directory",
             &launch.working_dir,
         ))?;
@@ -55,7 +57,7 @@ impl DatabaseProcess {
             .args(&launch.arguments)
             .env_clear()
             .envs(&launch.environment)
-            .current_dir(&launch.working_dir)
+            .current_dir(&working_dir)
             .stdin(Stdio::null())
             .stdout(
                 log.try_clone()

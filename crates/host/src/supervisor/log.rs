@@ -3,11 +3,13 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::OFlags;
 
-use crate::storage::files::{Error, io_context};
+use crate::storage::files::{self, Error, io_context};
+use crate::storage::guarded;
 
 const DEV_NULL: &str = "/dev/null";
 /// The most that `tail` reads. It holds about a thousand typical lines and fits in one message
@@ -20,8 +22,8 @@ const TAIL_MAX: u64 = 256 * 1024;
 /// down.
 pub fn open(path: &Path) -> Result<File, Error> {
     // If this fails, so does the open below, which reports the error.
-    let _ = path.parent().map(fs::create_dir_all);
-    let log = OpenOptions::new().create(true).append(true).open(path);
+    let _ = path.parent().map(files::create_public_dirs);
+    let log = guarded::append(path);
     log.or_else(|error| {
         tracing::error!(%error, path = %path.display(), "failed to open the log file; output is discarded until the next start");
         OpenOptions::new().write(true).open(DEV_NULL)
@@ -41,28 +43,35 @@ pub fn rotate(path: &Path, size_max: u64, files_kept: u32) -> Result<bool, Error
     if metadata.len() <= size_max {
         return Ok(false);
     }
+    let log = guarded::open_to_modify(path, OFlags::RDWR).map_err(io_context("open", path))?;
     let rotated_files_max = files_kept.saturating_sub(1);
     for number in (1..rotated_files_max).rev() {
         let from = numbered(path, number);
         if from.exists() {
             let to = numbered(path, number + 1);
-            fs::rename(&from, &to).map_err(io_context("rename to", &to))?;
+            files::rename(&from, &to)?;
         }
     }
     let copied = if rotated_files_max > 0 {
         let first = numbered(path, 1);
-        fs::copy(path, &first).map_err(io_context("copy the log to", &first))
+        copy(&log, &first).map_err(io_context("copy the log to", &first))
     } else {
         Ok(0)
     };
     // Truncate even if there was no space for the copy, because a full disk would stop the
     // database.
-    OpenOptions::new()
-        .write(true)
-        .open(path)
-        .and_then(|file| file.set_len(0))
+    log.set_len(0)
         .map_err(io_context("truncate the log", path))?;
     copied.map(|_| true)
+}
+
+/// The copy may have another owner than the log, so it gets no execute or set-ID bits.
+fn copy(mut log: &File, to: &Path) -> io::Result<u64> {
+    let (metadata, mut file) = (log.metadata()?, files::create_exclusive(to, 0o600)?);
+    file.set_permissions(fs::Permissions::from_mode(
+        metadata.permissions().mode() & 0o666,
+    ))?;
+    io::copy(&mut log, &mut file)
 }
 
 /// Returns up to `max_lines` lines from the end of the log. Blocking.
@@ -70,8 +79,10 @@ pub fn rotate(path: &Path, size_max: u64, files_kept: u32) -> Result<bool, Error
 /// Symbolic links are not followed. The database's user can write to this directory, and could
 /// otherwise expose a file that only the daemon may read.
 pub fn tail(path: &Path, max_lines: usize) -> io::Result<Vec<String>> {
-    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let mut file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
+    if path.is_symlink() {
+        return Err(rustix::io::Errno::LOOP.into());
+    }
+    let mut file = guarded::open(path)?;
     let start_offset = file.metadata()?.len().saturating_sub(TAIL_MAX);
     file.seek(SeekFrom::Start(start_offset))?;
     let mut bytes = Vec::new();
@@ -107,7 +118,7 @@ pub(crate) fn current_path(path: &Path, pid: u32) -> io::Result<PathBuf> {
 }
 
 fn numbered(path: &Path, number: u32) -> PathBuf {
-    crate::storage::files::sibling_path(path, "", &format!(".{number}"))
+    files::sibling_path(path, "", &format!(".{number}"))
 }
 
 #[cfg(test)]

@@ -3,4 +3,5 @@
 pub mod background;
 pub mod boot_clock;
 pub mod session;
+pub mod users;
 pub(crate) mod wall_clock;

@@ -19,10 +19,11 @@ use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::{
     CommandBackend, ExternalManager, Pm2, ProcessManager, StopMethod, Systemd, proc,
 };
-use aegis_updates_host::storage::files::io_context;
+use aegis_updates_host::storage::files::{io_context, read_text};
 use aegis_updates_host::storage::json_file::is_too_new;
 use aegis_updates_host::storage::{files, json_file};
 use aegis_updates_host::system::session::{Owner, ResourceLimits};
+use aegis_updates_host::system::users;
 use aegis_updates_host::trust::Keyring;
 use aegis_updates_host::{adapter, protection, supervisor};
 
@@ -305,29 +306,15 @@ pub fn supervisor_settings(config: &Config) -> Result<supervisor::Settings, Erro
 
 /// Reads a file of `NAME=value` lines.
 pub(super) fn read_environment(path: &Path) -> Result<Vec<(String, String)>, Error> {
-    let text = std::fs::read_to_string(path).map_err(io_context("read", path));
+    let text = read_text(path).map_err(io_context("read", path));
     environment::parse(&text.map_err(Error::Io)?).map_err(|problem| Error::Environment {
         path: path.to_owned(),
         problem,
     })
 }
 
-/// Looks up a user's IDs with `id`, which covers every user database that the system is configured
-/// for.
 pub(super) fn lookup_user(user: &str) -> Result<Owner, Error> {
-    let ids = |flag| {
-        let output = command_output("id", &[flag, "--", user])?;
-        let ids: Result<Vec<u32>, _> = output.split_whitespace().map(str::parse).collect();
-        ids.ok()
-    };
-    let resolve_owner = || {
-        Some(Owner {
-            user: *ids("-u")?.first()?,
-            group: *ids("-g")?.first()?,
-            groups: ids("-G")?,
-        })
-    };
-    resolve_owner().ok_or_else(|| Error::UnknownUser {
+    users::lookup(user).ok_or_else(|| Error::UnknownUser {
         user: user.to_owned(),
     })
 }

@@ -26,6 +26,7 @@ use super::fetch_error::{FetchError, endpoint_name};
 use super::source::{ArtifactSource, ByteCounter, FROM_ORIGIN, Transfer};
 use crate::binary::Error;
 use crate::storage::files::io_context;
+use crate::storage::guarded;
 
 /// Enough for a release page, its object store and a load balancer or two. More indicates a loop.
 const REDIRECTS_MAX: usize = 5;
@@ -120,11 +121,7 @@ impl Client {
         if origin.url.scheme() == "file" {
             let path = origin.url.to_file_path().unwrap_or_default();
             let read = async {
-                // Opening a pipe would block.
-                if !tokio::fs::metadata(&path).await?.is_file() {
-                    return Err(std::io::ErrorKind::InvalidInput.into());
-                }
-                tokio::fs::File::open(&path)
+                open_local(path.clone())
                     .await?
                     .take(count as u64)
                     .read_to_end(&mut bytes)
@@ -416,12 +413,10 @@ impl Origin<'_> {
             url: self.display_url.clone(),
             reason: "it is not a local file path".to_owned(),
         })?;
-        let mut file = tokio::fs::File::open(&source)
-            .await
+        let metadata = tokio::fs::metadata(&source).await;
+        let metadata = metadata
             .map_err(io_context("open", &source))
             .map_err(Error::Staging)?;
-        let metadata = file.metadata().await.map_err(io_context("stat", &source));
-        let metadata = metadata.map_err(Error::Staging)?;
         // A device or a pipe could produce data forever.
         if !metadata.is_file() {
             return Err(Error::UrlNotAllowed(NotAllowed {
@@ -430,6 +425,10 @@ impl Origin<'_> {
             }));
         }
         transfer.check_size(Some(metadata.len()))?;
+        let mut file = open_local(source.clone())
+            .await
+            .map_err(io_context("open", &source))
+            .map_err(Error::Staging)?;
         loop {
             let mut chunk = vec![0; 256 * 1024];
             let read = file
@@ -443,4 +442,8 @@ impl Origin<'_> {
             }
         }
     }
+}
+
+async fn open_local(path: std::path::PathBuf) -> std::io::Result<tokio::fs::File> {
+    crate::storage::files::run_blocking(move || guarded::open(&path).map(Into::into)).await
 }

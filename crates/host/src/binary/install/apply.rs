@@ -5,8 +5,8 @@
 //! process that runs the old one is unaffected. For a multi-file release, the symbolic link to the
 //! release directory is replaced instead.
 
-use std::fs::{File, OpenOptions};
-use std::os::unix::fs::{OpenOptionsExt, symlink};
+use std::fs::{File, Permissions};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::binary::plain_file::{apply_error, digest_at, open_plain, plain_identi
 use crate::binary::verify::{DigestCache, FileIdentity};
 use crate::binary::{Error, verify};
 use crate::installation::install::Install;
-use crate::storage::files;
+use crate::storage::{files, guarded};
 use crate::system::{background, boot_clock};
 
 /// A verified binary next to the install path, ready for `apply_binary`.
@@ -182,16 +182,10 @@ fn write_prepared(source: &Path, install: &Install, expected: &Digest) -> Result
     // Never write through a file or link that an earlier attempt or another process left there.
     remove_prepared_files(install)?;
     if install.link().is_some() {
-        return link_prepared(install, installed.as_ref(), expected);
+        return link_prepared(install, expected);
     }
-    let original = File::open(source).map_err(apply_error("open", source))?;
-    let file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .custom_flags(OFlags::NOFOLLOW.bits() as i32)
-        .open(&path)
-        .map_err(apply_error("create", &path))?;
+    let original = guarded::open(source).map_err(apply_error("open", source))?;
+    let file = files::create_exclusive(&path, 0o600).map_err(apply_error("create", &path))?;
     fail_point("prepare.created");
     copy::copy_contents(&original, &file).map_err(apply_error("copy to", &path))?;
     fail_point("prepare.copied");
@@ -199,7 +193,8 @@ fn write_prepared(source: &Path, install: &Install, expected: &Digest) -> Result
         Some(installed) => attributes::preserve(installed, &file, &path)?,
         None => {
             let source_metadata = original.metadata().map_err(apply_error("stat", source))?;
-            file.set_permissions(source_metadata.permissions())
+            // The copy may have another owner, so it gets no set-ID bits.
+            file.set_permissions(Permissions::from_mode(source_metadata.mode() & 0o777))
                 .map_err(apply_error("set the mode of", &path))?;
         }
     }
@@ -213,21 +208,46 @@ fn write_prepared(source: &Path, install: &Install, expected: &Digest) -> Result
 
 /// Creates a link to the unpacked release, and copies the installed binary's attributes to that
 /// release's binary.
-fn link_prepared(
-    install: &Install,
-    installed: Option<&File>,
-    expected: &Digest,
-) -> Result<(), Error> {
+fn link_prepared(install: &Install, expected: &Digest) -> Result<(), Error> {
     let root = release_dirs::release_root(expected, install)?;
-    let path = install.program_of(&root);
-    let program = File::open(&path).map_err(apply_error("open", &path))?;
-    if let Some(installed) = installed {
-        attributes::preserve(installed, &program, &path)?;
+    let path = release_dirs::program_in(&root, install);
+    let open =
+        |path| guarded::open_to_modify(path, OFlags::RDONLY).map_err(apply_error("open", path));
+    let (installed, program) = (open(install.program())?, open(&path)?);
+    if attributes::are_preserved(&installed, &program, &path)? {
         program.sync_all().map_err(apply_error("sync", &path))?;
+    } else if attributes::is_privileged(&installed, &path)? {
+        // Another user may be able to write the stored binary, so only a verified copy gets rights.
+        let partial = files::sibling_path(&path, ".", ".aegis-updates-part");
+        let file =
+            files::create_exclusive(&partial, 0o600).map_err(apply_error("create", &partial))?;
+        copy::copy_contents(&program, &file).map_err(apply_error("copy to", &partial))?;
+        inherit_attributes(&installed, &file, &path, expected)
+            .inspect_err(|_| drop(files::remove_durably(&partial)))?;
+        files::rename_durably(&partial, &path).map_err(Error::Applying)?;
+    } else {
+        inherit_attributes(&installed, &program, &path, expected)?;
     }
     let link_path = prepared_path(install);
-    symlink(&root, &link_path).map_err(apply_error("create", &link_path))?;
+    guarded::entry(&link_path)
+        .and_then(|link| symlink(&root, link))
+        .map_err(apply_error("create", &link_path))?;
     files::sync_parent(&link_path).map_err(Error::Applying)
+}
+
+/// Durably gives `file` the attributes of `installed`, if it is the expected binary.
+fn inherit_attributes(
+    installed: &File,
+    file: &File,
+    path: &Path,
+    expected: &Digest,
+) -> Result<(), Error> {
+    let actual = verify::digest_of(file).map_err(apply_error("read", path))?;
+    if actual != *expected {
+        return Err(Error::mismatch(path, expected, actual));
+    }
+    attributes::preserve(installed, file, path)?;
+    file.sync_all().map_err(apply_error("sync", path))
 }
 
 /// Opens and hashes the prepared file next to the install path, if there is one.
@@ -236,6 +256,14 @@ fn open_prepared(install: &Install) -> Result<Option<Prepared>, Error> {
     let program = install.program_of(&path);
     let Some(file) = open_plain(&program)? else {
         return Ok(None);
+    };
+    // `program_of` may have resolved a link without checking whose it is.
+    let file = match install.link() {
+        Some(_) => {
+            guarded::open_to_modify(&release_dirs::program_in(&path, install), OFlags::RDONLY)
+                .map_err(apply_error("open", &path))?
+        }
+        None => file,
     };
     let (digest, identity) =
         verify::digest_with_identity(&file).map_err(apply_error("read", &program))?;

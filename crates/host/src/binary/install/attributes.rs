@@ -60,6 +60,13 @@ pub(crate) fn are_preserved(installed: &File, new: &File, path: &Path) -> Result
     Ok(true)
 }
 
+/// Whether running `file` grants rights, through a set-ID bit or capabilities.
+pub(super) fn is_privileged(file: &File, path: &Path) -> Result<bool, Error> {
+    let mode = file.metadata().map_err(apply_error("stat", path))?.mode();
+    let names = xattr_names(file, path)?;
+    Ok(mode & 0o6000 != 0 || names.iter().any(|name| name == b"security.capability"))
+}
+
 fn xattr_names(file: &File, path: &Path) -> Result<Vec<Vec<u8>>, Error> {
     let list = match read_xattr_buffer(|buffer| rustix::fs::flistxattr(file, buffer)) {
         Ok(list) => list,

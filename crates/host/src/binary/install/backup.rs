@@ -1,8 +1,6 @@
 //! Saves the running binary under its SHA-256 digest, so that a rollback needs neither the server
 //! that it came from nor disk space for a download.
 
-use std::fs::{File, OpenOptions};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -12,8 +10,8 @@ use aegis_updates_fail_point::fail_point;
 use super::copy;
 use crate::binary::{DigestCache, Error, verify};
 use crate::process::proc;
-use crate::storage::files;
 use crate::storage::files::io_context;
+use crate::storage::{files, guarded};
 use crate::system::background;
 
 /// Selects the binary that `backup_current_binary` saves.
@@ -83,7 +81,7 @@ fn backup(running: &Running, directory: &Path) -> Result<Backup, Error> {
             proc::open_executable(*pid),
             PathBuf::from(format!("/proc/{pid}/exe")),
         ),
-        Running::Path(path) => (File::open(path), path.clone()),
+        Running::Path(path) => (guarded::open(path), path.clone()),
     };
     let apply_error = |doing, path: &Path| {
         let failed = io_context(doing, path);
@@ -104,14 +102,8 @@ fn backup(running: &Running, directory: &Path) -> Result<Backup, Error> {
     }
     // The rename below replaces any corrupt file at `path`.
     let temp_path = files::sibling_path(&path, ".", ".part");
-    let copy = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o700)
-        .open(&temp_path)
-        .map_err(apply_error("create", &temp_path))?;
+    let copy =
+        files::create_exclusive(&temp_path, 0o700).map_err(apply_error("create", &temp_path))?;
     fail_point("backup.created");
     copy::copy_contents(&source, &copy).map_err(apply_error("copy to", &temp_path))?;
     fail_point("backup.copied");

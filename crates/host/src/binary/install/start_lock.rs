@@ -11,9 +11,11 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
+use rustix::fs::OFlags;
+
 use crate::installation::install::Install;
-use crate::storage::files;
 use crate::storage::files::{Error, io_context};
+use crate::storage::{files, guarded};
 
 const EXECUTE_BITS: u32 = 0o111;
 
@@ -63,7 +65,7 @@ pub fn lock(install: &Install) -> Result<(), Error> {
     let path = install.program();
     set_locked(
         install,
-        &File::open(path).map_err(io_context("open", path))?,
+        &guarded::open_to_modify(path, OFlags::RDONLY).map_err(io_context("open", path))?,
         true,
     )
     .map(drop)
@@ -73,7 +75,8 @@ pub fn lock(install: &Install) -> Result<(), Error> {
 pub(crate) fn unlock(install: &Install) -> Result<(), Error> {
     if let Some(mode) = saved_mode(install)?.filter(|_| is_locked(install)) {
         let path = install.program();
-        let unlocked = File::open(path).and_then(|file| set_mode(&file, mode));
+        let unlocked =
+            guarded::open_to_modify(path, OFlags::RDONLY).and_then(|file| set_mode(&file, mode));
         unlocked.map_err(io_context("set the mode of", path))?;
     }
     remove_stale_lock_file(install)

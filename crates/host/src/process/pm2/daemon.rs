@@ -1,6 +1,6 @@
 //! Finds the PM2 daemon of a home directory, and the user to run `pm2` as. All functions block.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Mode, OFlags};
 
 use crate::process::proc;
+use crate::storage::guarded;
 use crate::system::session::Owner;
 
 const PID_FILE_BYTES_MAX: u64 = 32;
@@ -22,14 +23,19 @@ pub(super) struct Pm2Daemon {
 /// Finds the PM2 daemon for `home`, or returns `None` if none is running.
 ///
 /// `pm2` loads code from around its home. It therefore runs as a user only if that user wrote the
-/// PID file, and no other user except root owns a part of the path.
+/// PID file, and either started PM2 with this very path or shares control of it only with root.
 pub(super) fn pm2_daemon(home: &Path) -> Option<Pm2Daemon> {
     let (pid, author) = read_pid_file(home)?;
     let (owner, _) = proc::owner_and_file_limit(pid)?;
-    if !is_pm2(pid) || author != owner.user || !is_controlled_by(home, owner.user) {
+    let mut variables = proc::environment(pid)?;
+    let is_its_home = variables
+        .get("PM2_HOME")
+        .is_some_and(|it| Path::new(it) == home)
+        || guarded::is_controlled_by(home, owner.user);
+    if !is_pm2(pid) || author != owner.user || !is_its_home {
         return None;
     }
-    let path = proc::environment(pid)?.remove("PATH")?;
+    let path = variables.remove("PATH")?;
     Some(Pm2Daemon { pid, owner, path })
 }
 
@@ -41,14 +47,6 @@ fn read_pid_file(home: &Path) -> Option<(u32, u32)> {
     let metadata = metadata.filter(|it| it.is_file() && it.nlink() == 1)?;
     let text = io::read_to_string(file.take(PID_FILE_BYTES_MAX)).ok()?;
     Some((text.trim().parse().ok()?, metadata.uid()))
-}
-
-/// Whether `user` or root owns every directory and link on the way to `home`.
-fn is_controlled_by(home: &Path, user: u32) -> bool {
-    home.canonicalize().is_ok_and(|resolved| {
-        let mut parts = home.ancestors().chain(resolved.ancestors());
-        parts.all(|part| fs::symlink_metadata(part).is_ok_and(|it| [0, user].contains(&it.uid())))
-    })
 }
 
 /// Recognizes the PM2 daemon by its process title, such as `PM2 v5.3.0: God Daemon (/srv/.pm2)`.
@@ -78,6 +76,8 @@ impl Pm2Daemon {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

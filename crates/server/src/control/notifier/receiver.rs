@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use aegis_updates_host::binary::FetchConfig;
 use aegis_updates_host::process::subprocess;
+use aegis_updates_host::storage::files;
 use aws_lc_rs::hmac;
 use serde::{Deserialize, Serialize};
 
@@ -94,7 +95,7 @@ impl NotifyConfig {
         };
         let problems = files.into_iter().filter_map(|(key, path)| {
             let path = path.as_deref()?;
-            let why = match aegis_updates_host::storage::files::read_text(path) {
+            let why = match files::read_text(path) {
                 Err(error) => error.to_string(),
                 Ok(text) if key.ends_with("url_file") && !is_url(&text) => {
                     "it does not contain an HTTP URL".to_owned()
@@ -175,11 +176,10 @@ pub fn signature(secret: &str, unix_s: u64, body: &str) -> String {
 }
 
 async fn read_trimmed(file: &Path) -> Result<String, String> {
-    let text = tokio::fs::read_to_string(file).await;
+    let path = file.to_owned();
+    let text = files::run_blocking(move || files::read_text(&path)).await;
     let text = text.map_err(|error| format!("failed to read {}: {error}", file.display()))?;
-    Ok(aegis_updates_host::storage::files::strip_bom(&text)
-        .trim()
-        .to_owned())
+    Ok(text.trim().to_owned())
 }
 
 #[cfg(test)]

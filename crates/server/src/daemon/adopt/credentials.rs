@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use aegis_updates_host::adapter::aegis::Credentials;
 use aegis_updates_host::process::launch::Launch;
 use aegis_updates_host::storage::files::{self, io_context};
+use aegis_updates_host::storage::guarded;
 use toml_edit::DocumentMut;
 
 /// Returns the administrator's login from the database's environment. Aegis uses it only to create
@@ -54,7 +55,7 @@ pub fn configure(config_path: &Path, path: &Path) -> Result<(), files::Error> {
     let edit = || {
         // The parser's error quotes the file, which can contain secrets.
         let invalid = || io::Error::from(io::ErrorKind::InvalidData);
-        let mut document: DocumentMut = fs::read_to_string(config_path)?
+        let mut document: DocumentMut = files::read_text(config_path)?
             .parse()
             .map_err(|_| invalid())?;
         document["database"]["credentials_file"] =
@@ -67,16 +68,16 @@ pub fn configure(config_path: &Path, path: &Path) -> Result<(), files::Error> {
 
 /// Atomically replaces a file, or the file that it links to, with one that has the owner of `owner`.
 fn replace(path: &Path, text: &str, owner: &fs::Metadata, mode: u32) -> Result<(), files::Error> {
-    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let target = guarded::target(path).map_err(io_context("write", path))?;
     let write = || {
-        let mut temporary = tempfile::NamedTempFile::new_in(files::parent(&path))?;
+        let mut temporary = tempfile::NamedTempFile::new_in(files::parent(target.path()))?;
         temporary.write_all(text.as_bytes())?;
         let file = temporary.as_file();
         fchown(file, Some(owner.uid()), Some(owner.gid()))?;
         file.set_permissions(Permissions::from_mode(mode))?;
         file.sync_all()?;
-        temporary.persist(&path).map_err(|error| error.error)
+        temporary.persist(&target).map_err(|error| error.error)
     };
-    write().map_err(io_context("write", &path))?;
-    files::sync_parent(&path)
+    write().map_err(io_context("write", path))?;
+    files::sync_parent(target.path())
 }

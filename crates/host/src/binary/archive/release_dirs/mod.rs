@@ -19,8 +19,8 @@ use super::extract::extract;
 use crate::binary::install::copy::copy_contents;
 use crate::binary::{ArchiveFault, Error, elf, verify};
 use crate::installation::install::Install;
-use crate::storage::files;
 use crate::storage::files::io_context;
+use crate::storage::{files, guarded};
 
 /// Name of the temporary directory that an archive is unpacked into.
 const TEMP_DIR_NAME: &str = "part";
@@ -42,7 +42,7 @@ pub fn unpack(archive: &Path, install: &Install, digest: &Digest) -> Result<Path
     files::create_public_dirs(&store).map_err(staging_error("create the directory", &store))?;
     register_installed(install)?;
     let release_dir = store.join(digest.to_string());
-    let binary_path = install.program_of(&release_dir);
+    let binary_path = program_in(&release_dir, install);
     let opened = File::open(archive).map_err(staging_error("open", archive))?;
     let archive_digest = verify::digest_of(&opened).map_err(staging_error("read", archive))?;
     check_replaceable(install, digest, &archive_digest)?;
@@ -51,15 +51,12 @@ pub fn unpack(archive: &Path, install: &Install, digest: &Digest) -> Result<Path
     if is_current && verify::verify(&binary_path, digest).is_ok() {
         return Ok(binary_path);
     }
-    // Unpack into the temporary directory, after removing what an interrupted attempt left.
-    let temp_dir = store.join(TEMP_DIR_NAME);
-    for leftover in [&temp_dir, &release_dir] {
-        remove(leftover)?;
-    }
+    remove(&release_dir)?;
+    let workspace = create_workspace(&store)?;
+    let temp_dir = workspace.path().join("release");
     files::create_public_dirs(&temp_dir)
         .map_err(staging_error("create the directory", &temp_dir))?;
-    extract(&opened, &temp_dir)
-        .map_err(|error| classify_error(&error, "unpack into", &temp_dir))?;
+    extract(&opened, &temp_dir).map_err(|error| classify_error(&error, "unpack into", &store))?;
     let root = find_release_root(&temp_dir, install, digest, DEPTH_MAX)?.ok_or_else(|| {
         let relative_path = install.program_of(Path::new(""));
         let why = format!(
@@ -80,14 +77,28 @@ pub fn unpack(archive: &Path, install: &Install, digest: &Digest) -> Result<Path
     let installed = install.program_of(install.swap_path());
     let owner = fs::metadata(files::parent(&installed)).ok();
     finalize_tree(&root, &root, owner.map(|owner| (owner.uid(), owner.gid())))?;
-    let file = install.program_of(&root);
+    let file = program_in(&root, install);
     elf::check(
         &File::open(&file).map_err(staging_error("open", &file))?,
         &file,
     )?;
     files::rename_durably(&root, &release_dir).map_err(Error::Staging)?;
-    remove(&temp_dir)?;
+    remove(&store.join(TEMP_DIR_NAME))?;
     Ok(binary_path)
+}
+
+/// Creates the directory in which a release is assembled, in place of what an interrupted attempt
+/// left. No other user can reach its content, even one who owns the store.
+fn create_workspace(store: &Path) -> Result<guarded::Pinned, Error> {
+    let path = store.join(TEMP_DIR_NAME);
+    remove(&path)?;
+    guarded::create_private_dir(&path).map_err(staging_error("create the directory", &path))
+}
+
+/// Like `Install::program_of`, but resolves no link, so that `guarded` can check each one.
+pub(crate) fn program_in(release: &Path, install: &Install) -> PathBuf {
+    let inside = install.program().strip_prefix(install.swap_path());
+    release.iter().chain(inside.into_iter().flatten()).collect()
 }
 
 /// Fails if the installed release has the binary `digest` but came from another archive. The node
@@ -117,7 +128,7 @@ fn is_installed(install: &Install, digest: &Digest) -> bool {
 }
 
 fn unpacked_from(release_dir: &Path) -> Option<Digest> {
-    fs::read_to_string(release_dir.join(ARCHIVE_DIGEST_FILE))
+    files::read_text(&release_dir.join(ARCHIVE_DIGEST_FILE))
         .ok()?
         .parse()
         .ok()
@@ -130,13 +141,13 @@ pub(crate) fn store_binary(binary: &Path, install: &Install, digest: &Digest) ->
         return Ok(());
     };
     register_installed(install)?;
-    let (release, temporary) = (store.join(digest.to_string()), store.join(TEMP_DIR_NAME));
-    if verify::verify(&install.program_of(&release), digest).is_ok() {
+    let release = store.join(digest.to_string());
+    if verify::verify(&program_in(&release, install), digest).is_ok() {
         return Ok(());
     }
-    for leftover in [&temporary, &release] {
-        remove(leftover)?;
-    }
+    remove(&release)?;
+    let workspace = create_workspace(&store)?;
+    let temporary = workspace.path().join("release");
     let copy = install.program_of(&temporary);
     let directory = files::parent(&copy);
     files::create_public_dirs(directory)
@@ -144,7 +155,8 @@ pub(crate) fn store_binary(binary: &Path, install: &Install, digest: &Digest) ->
     copy_file(binary, &copy).map_err(staging_error("copy to", &copy))?;
     // `None`: the binary gets its owner and mode when it is prepared for the swap.
     finalize_tree(&temporary, &temporary, None)?;
-    files::rename_durably(&temporary, &release).map_err(Error::Staging)
+    files::rename_durably(&temporary, &release).map_err(Error::Staging)?;
+    remove(&store.join(TEMP_DIR_NAME))
 }
 
 /// Like `fs::copy`, but throttled.
@@ -164,7 +176,7 @@ pub fn root(install: &Install) -> Result<PathBuf, Error> {
             why: "is not a symbolic link; rename the directory and create a link to it at this path",
         });
     }
-    link.canonicalize().map_err(staging_error("follow", link))
+    guarded::canonicalize(link).map_err(staging_error("follow", link))
 }
 
 /// Adds the installed release to the store, so that a rollback can find it by digest. A directory
@@ -174,8 +186,8 @@ pub(crate) fn register_installed(install: &Install) -> Result<(), Error> {
         return Ok(());
     };
     let root = root(install)?;
-    let program = install.program_of(&root);
-    let opened = File::open(&program).map_err(staging_error("open", &program))?;
+    let program = program_in(&root, install);
+    let opened = guarded::open(&program).map_err(staging_error("open", &program))?;
     let digest = verify::digest_of(&opened).map_err(staging_error("read", &program))?;
     files::create_public_dirs(&store).map_err(staging_error("create the directory", &store))?;
     let store_entry = store.join(digest.to_string());
@@ -184,7 +196,9 @@ pub(crate) fn register_installed(install: &Install) -> Result<(), Error> {
     }
     // Remove a dangling link, which `exists` reports as absent.
     remove(&store_entry)?;
-    symlink(&root, &store_entry).map_err(staging_error("create", &store_entry))?;
+    guarded::entry(&store_entry)
+        .and_then(|link| symlink(&root, link))
+        .map_err(staging_error("create", &store_entry))?;
     files::sync_parent(&store_entry).map_err(Error::Staging)
 }
 
@@ -193,9 +207,7 @@ pub(crate) fn release_root(digest: &Digest, install: &Install) -> Result<PathBuf
     register_installed(install)?;
     let store = install.releases_dir().unwrap_or_default();
     let release_dir = store.join(digest.to_string());
-    release_dir
-        .canonicalize()
-        .map_err(staging_error("follow", &release_dir))
+    guarded::canonicalize(&release_dir).map_err(staging_error("follow", &release_dir))
 }
 
 /// Removes stored releases other than the installed one, the `needed` ones and the newest
@@ -233,7 +245,7 @@ pub fn prune(
         .take(surplus)
         .try_for_each(|(_, _, path)| remove(path))?;
     // Succeeds only if the store is empty, so that nothing of ours is left behind.
-    let _ = fs::remove_dir(&store);
+    let _ = guarded::entry(&store).and_then(fs::remove_dir);
     Ok(surplus)
 }
 
@@ -305,9 +317,9 @@ fn finalize_tree(path: &Path, root: &Path, owner: Option<(u32, u32)>) -> Result<
 
 fn remove(path: &Path) -> Result<(), Error> {
     match fs::symlink_metadata(path) {
-        Ok(metadata) if metadata.is_dir() => {
-            fs::remove_dir_all(path).map_err(staging_error("remove", path))
-        }
+        Ok(metadata) if metadata.is_dir() => guarded::entry(path)
+            .and_then(fs::remove_dir_all)
+            .map_err(staging_error("remove", path)),
         Ok(_) => files::remove_durably(path).map_err(Error::Staging),
         Err(_) => Ok(()),
     }

@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use aegis_updates_host::storage::files::read_pem;
 use aegis_updates_http_client::{TlsTrust, TrustedCertificates, builder, root_cause};
 use reqwest::StatusCode;
 
@@ -25,9 +26,8 @@ pub enum JsonApi {
 pub fn detect(url: &str, ca_file: Option<&Path>) -> Result<JsonApi, String> {
     let trust = match ca_file {
         Some(path) => {
-            let pem =
-                std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
-            let trusted = TrustedCertificates::from_pem(&pem, None);
+            let pem = read_pem(path).map_err(|error| format!("{}: {error}", path.display()))?;
+            let trusted = TrustedCertificates::from_pem(pem.as_bytes(), None);
             TlsTrust::Custom(trusted.map_err(|error| format!("{}: {error}", path.display()))?)
         }
         None if url.starts_with("https:") => TlsTrust::System,

@@ -6,6 +6,7 @@ mod etcd_api;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_host::process::launch::{Launch, argument};
+use aegis_updates_host::storage::files::read_text;
 use toml::{Table, Value};
 
 use self::etcd_api::JsonApi;
@@ -170,7 +171,7 @@ pub fn is_loopback(host: &str) -> bool {
 
 fn read_file(launch: &Launch, path: &str) -> String {
     let path = Some(launch.working_dir.join(path)).filter(|path| path.is_file());
-    path.and_then(|path| std::fs::read_to_string(path).ok())
+    path.and_then(|path| read_text(&path).ok())
         .unwrap_or_default()
 }
 
