@@ -149,17 +149,21 @@ fn pipe_and_huge_file_do_not_block_a_read() {
     let tree = Tree::new();
     run(Command::new("mkfifo").arg(tree.path("home/pipe")));
     let pipe = tree.assign("home/pipe", USER, 0o666);
+    run(Command::new("mkfifo")
+        .args(["-m", "644"])
+        .arg(tree.path("pipe")));
+    let linked = tree.link("home/linked", USER, "../pipe");
     let huge = tree.file("home/huge", USER, 0o644);
     File::create(&huge).unwrap().set_len(100 << 30).unwrap();
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {
         files::sync_parent(&pipe.join("db")).unwrap_err();
         log::open(&pipe).unwrap();
-        sender.send([reads(&pipe), reads(&huge)])
+        sender.send([reads(&pipe), reads(&linked), reads(&huge)])
     });
     assert_eq!(
         receiver.recv_timeout(Duration::from_secs(20)),
-        Ok([[false; 5]; 2])
+        Ok([[false; 5]; 3])
     );
 }
 

@@ -2,6 +2,7 @@
 
 pub mod background;
 pub mod boot_clock;
+pub(crate) mod output;
 pub mod session;
 pub mod users;
 pub(crate) mod wall_clock;

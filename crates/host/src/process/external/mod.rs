@@ -13,7 +13,7 @@ mod relocation;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::process::{Output, Stdio};
+use std::process::Output;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -624,7 +624,7 @@ pub(crate) async fn run_unchecked(manager: &str, mut command: Command) -> Result
         manager: manager.to_owned(),
         why,
     };
-    let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
+    let output = crate::system::output::capture(&mut command);
     let program = command.as_std().get_program().display();
     timeout(COMMAND_TIMEOUT, output)
         .await

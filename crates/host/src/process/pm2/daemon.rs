@@ -18,6 +18,8 @@ pub(super) struct Pm2Daemon {
     pub pid: u32,
     pub owner: Owner,
     pub path: String,
+    /// Its `HOME`, from which Node.js loads modules. The parent of `PM2_HOME` could be `/tmp`.
+    pub user_home: String,
 }
 
 /// Finds the PM2 daemon for `home`, or returns `None` if none is running.
@@ -36,7 +38,13 @@ pub(super) fn pm2_daemon(home: &Path) -> Option<Pm2Daemon> {
         return None;
     }
     let path = variables.remove("PATH")?;
-    Some(Pm2Daemon { pid, owner, path })
+    let user_home = variables.remove("HOME").unwrap_or_else(|| "/".to_owned());
+    Some(Pm2Daemon {
+        pid,
+        owner,
+        path,
+        user_home,
+    })
 }
 
 /// Returns the PID and the file's owner. A link of either kind would have another file's owner.

@@ -148,12 +148,11 @@ impl Pm2 {
             ))
         })?;
         let mut command = Command::new(program);
-        let home = files::parent(&self.home);
         command
             .args(arguments)
             .env_clear()
             .env("PATH", &pm2_daemon.path)
-            .env("HOME", home)
+            .env("HOME", &pm2_daemon.user_home)
             // The packaged unit forbids memory that is both writable and executable, which crashes
             // the JIT compiler of Node.js.
             .env("NODE_OPTIONS", "--jitless")

@@ -119,9 +119,10 @@ pub(crate) fn open_to_modify(path: &Path, flags: OFlags) -> io::Result<File> {
 /// Like `open`, but also accepts a pipe or device that the operator provides, such as `/dev/stdin`.
 pub(crate) fn open_input(path: &Path) -> io::Result<File> {
     let pinned = pin(path, Access::READ_OK)?;
+    let is_own_stream = || !pinned.path().is_file() && is_controlled_by(path, getuid().as_raw());
     // Under `sudo`, an inherited pipe belongs to the calling user.
     let inherited = ["/dev/stdin", "/dev/fd", "/proc/self/fd"];
-    if inherited.iter().any(|it| path.starts_with(it)) || !is_foreign(&fs::metadata(&pinned)?) {
+    if inherited.iter().any(|it| path.starts_with(it)) || is_own_stream() {
         File::open(&pinned)
     } else {
         open_regular(pinned.path(), OFlags::RDONLY)
