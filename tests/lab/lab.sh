@@ -80,7 +80,22 @@ on() { # HOST COMMAND …
 }
 
 # As when somebody presses the button: nothing is told.
-lab_cut() { kill -9 "$(init_of "$1")"; while kill -0 "$(cat "$LAB/$1/outer")" 2> /dev/null; do sleep 0.05; done; }
+lab_cut() {
+    local at="$LAB/$1" init outer
+    init=$(init_of "$1") outer=$(cat "$at/outer")
+    # The disk stops first, because the host's exit unmounts its root directory, which syncs it.
+    if mountpoint -q "$at"; then xfs_io -x -c shutdown "$at" || return; fi
+    kill -9 "$init"
+    while kill -0 "$outer" 2> /dev/null; do sleep 0.05; done
+    if [ -e "$at.disk" ]; then umount "$at" && mount -o loop "$at.disk" "$at"; fi
+}
+
+# Moves a stopped host to its own disk, on which `lab_cut` loses unsynced writes. A reflink would hide a missing sync.
+lab_disk() { # HOST
+    local at="$LAB/$1"
+    truncate -s 16G "$at.disk" && mkfs.xfs -q -m reflink=0 "$at.disk" && mv "$at" "$at.old" && mkdir "$at" &&
+        mount -o loop "$at.disk" "$at" && cp -a "$at.old/upper" "$at" && sync -f "$at" && rm -rf "$at.old"
+}
 
 lab_reboot() { lab_cut "$1"; lab_boot "$1"; lab_wait "$1"; }
 
@@ -96,6 +111,7 @@ lab_down() {
             sleep 0.1
         done
         find "$(group_of "$i")" -depth -type d -delete 2> /dev/null
+        [ ! -e "$LAB/$i.disk" ] || umount --lazy "$LAB/$i"
     done
     rm -rf "$LAB"
 }

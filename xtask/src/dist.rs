@@ -103,8 +103,20 @@ fn clean_commit(workspace: &Path) -> Option<String> {
 
 /// Builds the Debian package with the given Cargo profile and returns its path.
 pub fn package(build_env: &BuildEnv, profile: &str) -> Result<PathBuf, Failure> {
-    let deb = build_archives(build_env, profile)?.deb;
-    deb.ok_or_else(|| Failure("building the Debian package needs dpkg-deb".to_owned()))
+    build_archives(build_env, profile)?.require_deb()
+}
+
+/// Packages another commit's binary with the units and scripts in that commit's `workspace`.
+pub fn package_of(workspace: &Path, program: &Path, version: &str) -> Result<PathBuf, Failure> {
+    // The installed binary keeps its file name.
+    let renamed = workspace.join("aegis-updates");
+    fs::copy(program, &renamed).map_err(error_at(program.display()))?;
+    let package = Package {
+        workspace,
+        program: &renamed,
+        version,
+    };
+    package.build(&workspace.join("dist"))?.require_deb()
 }
 
 fn build_archives(build_env: &BuildEnv, profile: &str) -> Result<Archives, Failure> {
@@ -122,6 +134,13 @@ struct Archives {
     tarball: PathBuf,
     /// `None` if this machine has no `dpkg-deb`.
     deb: Option<PathBuf>,
+}
+
+impl Archives {
+    fn require_deb(self) -> Result<PathBuf, Failure> {
+        self.deb
+            .ok_or_else(|| Failure("building the Debian package needs dpkg-deb".to_owned()))
+    }
 }
 
 struct Package<'a> {

@@ -6,6 +6,7 @@
 //! or the real `aegis-server` with `--aegis`. `--data` runs a data integrity test instead.
 //!
 //! `cargo xtask lab setups` runs the tests of wrappers, links and other host setups on one host.
+//! `cargo xtask lab upgrade` upgrades a host that a released package set up and rolled.
 //! `cargo xtask lab ansible` tests the Ansible role.
 
 use std::fs;
@@ -16,11 +17,15 @@ use crate::executables::ignored_tests;
 use crate::real_aegis::{NEW, OLD, ensure_server};
 use crate::setup::{self, BuildEnv};
 use crate::shell::{Failure, error_at, log, run};
-use crate::{dist, packages, real_aegis};
+use crate::{dist, packages, real_aegis, released};
 
-/// Filters for the ignored end-to-end tests that `setups` and `--data` run.
+/// Filters for the ignored end-to-end tests that `setups`, `upgrade` and `--data` run.
 pub const SETUP_TESTS: &str = "host_setups";
+pub const UPGRADE_TESTS: &str = "real_aegis::package_upgrade";
 pub const DATA_TESTS: &str = "real_aegis::packaged";
+
+/// The commit and version of the release that moves nodes, but never replaces their shared binary.
+const UPGRADED_RELEASE: (&str, &str) = ("5f6b0fe0", "0.3.0");
 
 /// The hosts see this machine's root directory, so their programs are installed here too.
 const TOOLS: &[packages::Tool] = &[
@@ -43,10 +48,11 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
             return run_tests(DATA_TESTS, manager);
         }
         ["setups"] => return run_tests(SETUP_TESTS, ""),
+        ["upgrade"] => return test_package_upgrade(),
         ["ansible"] => return test_ansible_role(),
         _ => {
             return Err(Failure(
-                "usage: cargo xtask lab setups|ansible, or cargo xtask lab systemd|pm2 [--aegis | --data]"
+                "usage: cargo xtask lab setups|upgrade|ansible, or cargo xtask lab systemd|pm2 [--aegis | --data]"
                     .to_owned(),
             ));
         }
@@ -82,7 +88,13 @@ pub fn package_to_test(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
     fs::canonicalize(&path).map_err(error_at(&path))
 }
 
-fn lab_env() -> Result<BuildEnv, Failure> {
+pub fn released_package(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
+    let (commit, version) = UPGRADED_RELEASE;
+    let (commit, program) = released::build(build_env, commit)?;
+    dist::package_of(&program.with_file_name(commit), &program, version)
+}
+
+pub fn lab_env() -> Result<BuildEnv, Failure> {
     packages::install_missing(&[packages::STANDARD_TOOLS, TOOLS].concat())?;
     setup::test_env()
 }
@@ -103,11 +115,27 @@ fn test_ansible_role() -> Result<(), Failure> {
 /// addresses, so they run one at a time.
 fn run_tests(filter: &str, manager: &str) -> Result<(), Failure> {
     let build_env = lab_env()?;
-    run(ignored_tests(&build_env, "e2e")?
-        .env("MANAGER", manager)
-        .env("PACKAGE", package_to_test(&build_env)?)
-        .env(real_aegis::ENV_VAR, real_aegis::ensure_servers(&build_env)?)
-        .arg(filter))
+    let mut tests = ignored_tests(&build_env, "e2e")?;
+    prepare(&build_env, &mut tests)?;
+    run(tests.env("MANAGER", manager).arg(filter))
+}
+
+fn test_package_upgrade() -> Result<(), Failure> {
+    let build_env = lab_env()?;
+    let mut tests = ignored_tests(&build_env, "e2e")?;
+    prepare(&build_env, &mut tests)?;
+    run(tests
+        .env("RELEASED_PACKAGE", released_package(&build_env)?)
+        .arg(UPGRADE_TESTS))
+}
+
+/// Builds the package and the Aegis servers, and passes their paths to `tests`.
+pub fn prepare(build_env: &BuildEnv, tests: &mut Command) -> Result<(), Failure> {
+    build_env.set_env(tests);
+    tests
+        .env("PACKAGE", package_to_test(build_env)?)
+        .env(real_aegis::ENV_VAR, real_aegis::ensure_servers(build_env)?);
+    Ok(())
 }
 
 fn build_reference_node(build_env: &BuildEnv) -> Result<PathBuf, Failure> {

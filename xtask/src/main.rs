@@ -64,7 +64,7 @@ Test:
   real-aegis [--rounds N [--from N]]
            Roll the real aegis-server from 0.2.6 to 0.3.0 behind HAProxy. With --rounds, roll
            forward and back N times, and kill the leader's daemon in every second round
-  lab setups | ansible | systemd|pm2 [--aegis | --data]
+  lab setups | upgrade | ansible | systemd|pm2 [--aegis | --data]
            Adopt and roll databases under a process manager on three local hosts, under load,
            with killed daemons, a power cut and a bad release. `setups` tests wrappers, links and
            other host setups instead, and `ansible` the Ansible role. Needs root

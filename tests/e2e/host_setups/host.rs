@@ -102,6 +102,13 @@ impl Host {
             .run(&format!("lab_boot {0}; lab_wait {0}", self.number));
     }
 
+    /// Moves the host to a disk on which `cut_power` loses every write that was not synced.
+    pub fn reboot_on_own_disk(&self) {
+        self.cut_power();
+        self.lab.run(&format!("lab_disk {}", self.number));
+        self.power_on();
+    }
+
     fn install(&self) {
         let package = std::env::var("PACKAGE").expect("run this with `cargo xtask lab setups`");
         self.copy(package.as_ref(), "/var/tmp/package.deb");

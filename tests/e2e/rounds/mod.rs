@@ -14,6 +14,7 @@ mod background;
 pub mod data;
 pub mod fault_cluster;
 pub mod faults;
+pub mod habits;
 pub mod harness;
 pub mod host_faults;
 mod links;

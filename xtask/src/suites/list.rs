@@ -19,6 +19,8 @@ pub enum BuildKind {
     Workspace,
     /// With the rest of the workspace, and with both versions of `aegis-server`.
     WithAegis,
+    /// Like `WithAegis`, and with the package and the lab's tools.
+    WithLab,
     /// With the rest of the workspace, and with the tested versions of etcd and Valkey.
     WithDatabases,
     /// Separately, with the flags for deterministic replay.
@@ -95,6 +97,15 @@ pub const SUITES: &[Suite] = &[
             "good-rolls",
             "e2e",
             "rounds::data::good_rolls_raise_no_false_alarm",
+            &[],
+        )
+    },
+    Suite {
+        build_kind: BuildKind::WithLab,
+        ..suite(
+            "habit-rounds",
+            "e2e",
+            "rounds::habits::random_rounds_do_no_harm",
             &[],
         )
     },

@@ -19,7 +19,7 @@ use table::Row;
 use crate::executables::{Build, build_replay, build_test, build_without_raft_assertions};
 use crate::setup::{self, BuildEnv};
 use crate::shell::{Failure, error_at, log};
-use crate::{databases, real_aegis};
+use crate::{databases, lab, real_aegis};
 
 /// Each flag, with the environment variable that passes it to the tests.
 const FLAGS: [(&str, &str); 5] = [
@@ -111,9 +111,10 @@ fn run_suite(
     build: Build,
 ) -> Result<Row, Failure> {
     let path = match suite.build_kind {
-        BuildKind::Workspace | BuildKind::WithAegis | BuildKind::WithDatabases => {
-            build_test(build_env, suite.executable, build)?
-        }
+        BuildKind::Workspace
+        | BuildKind::WithAegis
+        | BuildKind::WithLab
+        | BuildKind::WithDatabases => build_test(build_env, suite.executable, build)?,
         BuildKind::Replay => build_replay(build_env)?,
         BuildKind::WithoutRaftAssertions => {
             build_without_raft_assertions(build_env, suite.executable)?
@@ -125,6 +126,9 @@ fn run_suite(
     build_env.set_env(&mut command);
     if suite.build_kind == BuildKind::WithAegis {
         command.env(real_aegis::ENV_VAR, real_aegis::ensure_servers(build_env)?);
+    }
+    if suite.build_kind == BuildKind::WithLab {
+        lab::prepare(&lab::lab_env()?, &mut command)?;
     }
     if suite.build_kind == BuildKind::WithDatabases {
         command.env(databases::ENV_VAR, databases::ensure_installed()?);

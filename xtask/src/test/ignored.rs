@@ -24,6 +24,7 @@ const MEASUREMENTS_AND_TOOLS: &[(&str, &str)] = &[
     // Child processes of other tests.
     ("crash", "syscalls::child_body"),
     ("e2e", "rounds::data::isolated_round"),
+    ("e2e", "rounds::habits::isolated_round"),
     ("e2e", "rounds::quorum::isolated_round"),
     ("group", "crash::child"),
     ("host", "managers::below_systemd"),
@@ -97,6 +98,7 @@ fn runs_test(command: &str, binary: &str, test: &str) -> bool {
             .iter()
             .any(|&(_, upgraded, filter)| upgraded == binary && test.contains(filter)),
         ["xtask", "lab", "setups"] => binary == "e2e" && test.contains(lab::SETUP_TESTS),
+        ["xtask", "lab", "upgrade"] => binary == "e2e" && test.contains(lab::UPGRADE_TESTS),
         ["xtask", "lab", _, "--data"] => binary == "e2e" && test.contains(lab::DATA_TESTS),
         ["xtask", "crash-matrix"] => binary == "e2e" && test == crash_matrix::TEST,
         ["xtask", "real-aegis"] => test.ends_with("::good_and_bad_releases_fail_no_request"),

@@ -32,6 +32,8 @@ pub const PARTS: &[Part] = &[
     part("restores", Alone, &["xtask suites cluster-restores"]),
     part("chaos", Alone, &["xtask suites --rounds 200 cluster-chaos"]),
     part("setups", Lab, &["xtask lab setups"]),
+    part("habits", Lab, &["xtask suites habit-rounds"]),
+    part("package-upgrade", Lab, &["xtask lab upgrade"]),
     part(
         "systemd",
         Lab,

@@ -78,6 +78,9 @@ fn build_for_lanes(parts: &[&Part]) -> Result<Option<PathBuf>, Failure> {
             released::build(&build_env, commit)?;
         }
     }
+    if parts.iter().any(|part| part.name == "package-upgrade") {
+        lab::released_package(&build_env)?;
+    }
     has_lane(Lane::Lab)
         .then(|| lab::package_to_test(&build_env))
         .transpose()

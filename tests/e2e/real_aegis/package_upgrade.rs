@@ -1,0 +1,44 @@
+//! Upgrades the package on a machine that a released build set up and rolled. The machine then rolls
+//! back with that build's copies, rolls again, and is started from the operator's own files. The
+//! scripts are in `tests/lab/upgrade.sh`.
+
+use super::one_host::layout::Manager;
+use crate::rounds::habits::machine::Machine;
+
+fn rolled_by_released_build(manager: Manager) -> Machine {
+    let package = std::env::var("RELEASED_PACKAGE").expect("run `cargo xtask lab upgrade`");
+    let machine = Machine::boot(manager, None);
+    machine.load("upgrade.sh");
+    machine
+        .host()
+        .copy(package.as_ref(), "/var/tmp/released.deb");
+    machine.run("roll_with_released_package");
+    machine
+}
+
+fn upgrade_and_use(machine: &Machine) {
+    machine.run("upgrade_package");
+    machine.run("roll_back_and_forward");
+    machine.reboot();
+    machine.run("expect_version $NEW");
+}
+
+#[test]
+#[ignore = "needs two packages and root: cargo xtask lab upgrade"]
+fn unedited_ecosystem_file_starts_the_rolled_version() {
+    upgrade_and_use(&rolled_by_released_build(Manager::Pm2));
+}
+
+#[test]
+#[ignore = "needs two packages and root: cargo xtask lab upgrade"]
+fn edited_ecosystem_file_keeps_working() {
+    let machine = rolled_by_released_build(Manager::Pm2);
+    machine.run("edit_ecosystem_file");
+    upgrade_and_use(&machine);
+}
+
+#[test]
+#[ignore = "needs two packages and root: cargo xtask lab upgrade"]
+fn old_drop_ins_keep_working() {
+    upgrade_and_use(&rolled_by_released_build(Manager::Systemd));
+}

@@ -1,0 +1,226 @@
+//! Decides from a round's observations whether the operator was harmed.
+
+mod tests;
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use super::script::{Event, Habit, LEFT_OUT, Plan, Step};
+use crate::real_aegis::{NEW, OLD};
+
+const ROLLED_BACK: i32 = 11;
+
+#[derive(Debug, Clone, Default, Deserialize)]
+pub struct Node {
+    /// Empty if the node does not respond.
+    version: String,
+    pid: String,
+    /// The number of acknowledged records that the node does not return.
+    missing: usize,
+    is_writable: bool,
+}
+
+/// The host after a step.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub struct Observation {
+    pub exit_code: i32,
+    /// Set if the step's event took place.
+    pub event_exit_code: Option<i32>,
+    /// The nodes by port.
+    pub nodes: BTreeMap<u16, Node>,
+    /// A checksum of the units, PM2's files and the shared binary.
+    files: String,
+    /// How often `OnFailure=` has fired.
+    alerts: usize,
+    status_names_shared_file: bool,
+}
+
+pub struct History {
+    pub start: Observation,
+    pub steps: Vec<(Step, Observation)>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Harm {
+    NodeDown,
+    RecordsLost,
+    OlderBinaryStarted,
+    /// A habit started a version that no node ran, and `status` had not warned of it.
+    UnannouncedUpgrade,
+    HabitFailed(Habit),
+    EventFailed(Event),
+    /// A command of aegis-updates failed without cause, or passed a bad release.
+    WrongExitCode,
+    WrongVersionAfterPlan,
+    UnplannedRestart,
+    PreviewChangedHost,
+    AlertFired,
+    /// The habits do harm without aegis-updates too, so the round proves nothing.
+    ControlFailed,
+}
+
+impl Node {
+    pub fn is_up(&self) -> bool {
+        !self.version.is_empty() && self.is_writable
+    }
+}
+
+pub fn expected_exit_code(step: Step) -> i32 {
+    match step {
+        Step::Plan(Plan::RollBad, _) => ROLLED_BACK,
+        _ => 0,
+    }
+}
+
+/// Returns each harm with a description. A harm in the control excuses nothing.
+pub fn check_round(history: &History, control: &History) -> Vec<(Harm, String)> {
+    let mut harms = check(history);
+    for (harm, example) in check(control) {
+        harms.push((Harm::ControlFailed, format!("{harm:?} at {example}")));
+    }
+    harms
+}
+
+fn check(history: &History) -> Vec<(Harm, String)> {
+    let mut harms = Vec::new();
+    let (mut before, mut last_plan) = (&history.start, None);
+    for (index, (step, after)) in history.steps.iter().enumerate() {
+        let change = Change {
+            step: *step,
+            before,
+            after,
+            last_plan,
+        };
+        let place = format!(
+            "step {index} ({}, exit code {})",
+            step.command(),
+            after.exit_code
+        );
+        harms.extend(
+            change
+                .host_harms()
+                .into_iter()
+                .map(|harm| (harm, place.clone())),
+        );
+        for (port, node) in &after.nodes {
+            let found = change.node_harms(*port, node).into_iter();
+            harms.extend(found.map(|harm| (harm, format!("{place}, port {port}: {node:?}"))));
+        }
+        if let Step::Plan(plan, _) = step {
+            last_plan = Some((*plan, before));
+        }
+        before = after;
+    }
+    harms
+}
+
+struct Change<'a> {
+    step: Step,
+    before: &'a Observation,
+    after: &'a Observation,
+    /// The latest earlier plan, and the host before it.
+    last_plan: Option<(Plan, &'a Observation)>,
+}
+
+impl Change<'_> {
+    fn host_harms(&self) -> Vec<Harm> {
+        let Self {
+            step,
+            before,
+            after,
+            ..
+        } = *self;
+        let mut harms = Vec::new();
+        if after.exit_code != expected_exit_code(step) && !self.is_failure_excused() {
+            harms.push(match step {
+                Step::Habit(habit) => Harm::HabitFailed(habit),
+                _ => Harm::WrongExitCode,
+            });
+        }
+        if let (Step::Plan(_, Some(event)), Some(1..)) = (step, after.event_exit_code) {
+            harms.push(Harm::EventFailed(event));
+        }
+        if step == Step::Preview && after.files != before.files {
+            harms.push(Harm::PreviewChangedHost);
+        }
+        if after.alerts > before.alerts && !matches!(step, Step::Plan(Plan::RollBad, _)) {
+            harms.push(Harm::AlertFired);
+        }
+        harms
+    }
+
+    fn is_failure_excused(&self) -> bool {
+        match self.step {
+            // After a plan, private copies override the shared file. `status` must report that.
+            Step::Habit(Habit::UpgradeByHand) => {
+                self.last_plan.is_some() && self.after.status_names_shared_file
+            }
+            // The plan cannot distinguish this restart from a crash of the release.
+            Step::Plan(_, Some(Event::RestartUpdatedNode)) => {
+                self.after.event_exit_code.is_some() && self.after.exit_code == ROLLED_BACK
+            }
+            _ => false,
+        }
+    }
+
+    fn node_harms(&self, port: u16, node: &Node) -> Vec<Harm> {
+        if !node.is_up() {
+            return vec![Harm::NodeDown];
+        }
+        let Some(earlier) = self.before.nodes.get(&port) else {
+            return Vec::new();
+        };
+        let mut harms = Vec::from_iter(self.version_harm(port, &earlier.version, &node.version));
+        if node.missing > earlier.missing {
+            harms.push(Harm::RecordsLost);
+        }
+        if node.pid != earlier.pid && !self.may_restart(port) {
+            harms.push(Harm::UnplannedRestart);
+        }
+        harms
+    }
+
+    fn version_harm(&self, port: u16, from: &str, to: &str) -> Option<Harm> {
+        match self.step {
+            Step::Plan(plan, _) => {
+                let expected = match self.after.exit_code {
+                    0 => self.target_version(plan, port).unwrap_or(from),
+                    ROLLED_BACK => from,
+                    _ => return None,
+                };
+                (to != expected).then_some(Harm::WrongVersionAfterPlan)
+            }
+            _ if (from, to) == (NEW, OLD) => Some(Harm::OlderBinaryStarted),
+            Step::Habit(Habit::UpgradeByHand) => None,
+            _ => {
+                let is_in_use = self.before.nodes.values().any(|node| node.version == to);
+                (!is_in_use && !self.before.status_names_shared_file)
+                    .then_some(Harm::UnannouncedUpgrade)
+            }
+        }
+    }
+
+    /// Returns `None` for a node outside the plan.
+    fn target_version(&self, plan: Plan, port: u16) -> Option<&str> {
+        match plan {
+            Plan::RollSome if port == LEFT_OUT => None,
+            Plan::RollBack => {
+                let (roll, before_roll) = self.last_plan?;
+                self.target_version(roll, port)?;
+                Some(before_roll.nodes.get(&port)?.version.as_str())
+            }
+            _ => Some(NEW),
+        }
+    }
+
+    fn may_restart(&self, port: u16) -> bool {
+        match self.step {
+            Step::Plan(plan, _) => self.target_version(plan, port).is_some(),
+            Step::Habit(
+                Habit::StartFromFile | Habit::EditSetting | Habit::UpgradeByHand | Habit::Reboot,
+            ) => true,
+            _ => false,
+        }
+    }
+}

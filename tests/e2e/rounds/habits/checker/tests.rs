@@ -1,0 +1,162 @@
+//! Histories that the checker must reject, next to similar ones that it must accept.
+
+use super::*;
+
+const PORT: u16 = 7001;
+const START: Step = Step::Habit(Habit::StartFromFile);
+const ROLL_BACK: Step = Step::Plan(Plan::RollBack, None);
+
+fn fresh() -> History {
+    let node = Node {
+        version: OLD.to_owned(),
+        is_writable: true,
+        ..Node::default()
+    };
+    let nodes = BTreeMap::from([(PORT, node.clone()), (LEFT_OUT, node)]);
+    History {
+        start: Observation {
+            nodes,
+            ..Observation::default()
+        },
+        steps: Vec::new(),
+    }
+}
+
+fn rolled() -> History {
+    fresh().then(Step::Plan(Plan::RollSome, None), starts(PORT, NEW))
+}
+
+fn starts(port: u16, version: &str) -> impl FnOnce(&mut Observation) {
+    move |host| {
+        let node = host.nodes.get_mut(&port).unwrap();
+        node.version = version.to_owned();
+        node.pid.push('1');
+    }
+}
+
+impl History {
+    fn then(mut self, step: Step, change: impl FnOnce(&mut Observation)) -> Self {
+        let mut after = self
+            .steps
+            .last()
+            .map_or(&self.start, |(_, last)| last)
+            .clone();
+        change(&mut after);
+        self.steps.push((step, after));
+        self
+    }
+
+    #[track_caller]
+    fn assert_harms(&self, expected: &[Harm]) {
+        let harms = check_round(self, &fresh());
+        assert_eq!(
+            Vec::from_iter(harms.iter().map(|(harm, _)| *harm)),
+            expected
+        );
+    }
+}
+
+#[test]
+fn only_a_rollback_may_start_the_older_binary() {
+    rolled()
+        .then(ROLL_BACK, starts(PORT, OLD))
+        .assert_harms(&[]);
+    rolled()
+        .then(START, starts(PORT, OLD))
+        .assert_harms(&[Harm::OlderBinaryStarted]);
+}
+
+#[test]
+fn habit_may_start_only_a_version_in_use() {
+    rolled()
+        .then(START, starts(LEFT_OUT, NEW))
+        .assert_harms(&[]);
+    let rolled_back = rolled().then(ROLL_BACK, starts(PORT, OLD));
+    rolled_back
+        .then(START, starts(PORT, NEW))
+        .assert_harms(&[Harm::UnannouncedUpgrade]);
+}
+
+#[test]
+fn warning_excuses_no_loss_or_outage() {
+    let warned = || rolled().then(START, |host| host.status_names_shared_file = true);
+    warned()
+        .then(START, |host| host.nodes.get_mut(&PORT).unwrap().missing = 1)
+        .assert_harms(&[Harm::RecordsLost]);
+    warned()
+        .then(START, |host| {
+            host.nodes.get_mut(&PORT).unwrap().is_writable = false
+        })
+        .assert_harms(&[Harm::NodeDown]);
+    warned()
+        .then(START, starts(PORT, ""))
+        .assert_harms(&[Harm::NodeDown]);
+}
+
+#[test]
+fn only_a_reported_override_excuses_a_failed_habit() {
+    for (history, habit, is_reported, is_excused) in [
+        (rolled(), Habit::UpgradeByHand, true, true),
+        (rolled(), Habit::UpgradeByHand, false, false),
+        (fresh(), Habit::UpgradeByHand, true, false),
+        (rolled(), Habit::ArchiveData, true, false),
+    ] {
+        let history = history.then(Step::Habit(habit), |host| {
+            host.exit_code = 1;
+            host.status_names_shared_file = is_reported;
+        });
+        history.assert_harms((!is_excused).then_some(Harm::HabitFailed(habit)).as_slice());
+    }
+}
+
+#[test]
+fn only_a_restart_that_happened_excuses_a_rolled_back_plan() {
+    let restart = Event::RestartUpdatedNode;
+    for (event, event_exit_code, harm) in [
+        (restart, Some(0), None),
+        (restart, Some(1), Some(Harm::EventFailed(restart))),
+        (restart, None, Some(Harm::WrongExitCode)),
+        (Event::KillDaemon, Some(0), Some(Harm::WrongExitCode)),
+    ] {
+        let history = fresh().then(Step::Plan(Plan::RollAll, Some(event)), |host| {
+            host.exit_code = ROLLED_BACK;
+            host.event_exit_code = event_exit_code;
+        });
+        history.assert_harms(harm.as_slice());
+    }
+}
+
+#[test]
+fn plan_must_leave_the_versions_that_it_reports() {
+    rolled()
+        .then(ROLL_BACK, |_| {})
+        .assert_harms(&[Harm::WrongVersionAfterPlan]);
+    fresh()
+        .then(Step::Plan(Plan::RollAll, None), starts(PORT, NEW))
+        .assert_harms(&[Harm::WrongVersionAfterPlan]);
+    rolled()
+        .then(Step::Plan(Plan::RollBad, None), starts(LEFT_OUT, NEW))
+        .assert_harms(&[Harm::WrongExitCode]);
+}
+
+#[test]
+fn side_effects_are_rejected() {
+    let roll = Step::Plan(Plan::RollSome, None);
+    for step in [Step::SetUp, Step::Preview, Step::Leave, roll] {
+        rolled()
+            .then(step, starts(LEFT_OUT, OLD))
+            .assert_harms(&[Harm::UnplannedRestart]);
+    }
+    fresh()
+        .then(Step::Preview, |host| host.files.push('1'))
+        .assert_harms(&[Harm::PreviewChangedHost]);
+    rolled()
+        .then(roll, |host| host.alerts = 1)
+        .assert_harms(&[Harm::AlertFired]);
+}
+
+#[test]
+fn harm_in_the_control_fails_the_round() {
+    let control = fresh().then(START, starts(PORT, ""));
+    assert_eq!(check_round(&rolled(), &control)[0].0, Harm::ControlFailed);
+}
