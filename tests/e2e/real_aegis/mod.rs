@@ -172,7 +172,7 @@ async fn wait_for_files(roots: &[PathBuf], files: &[&str]) -> usize {
     let mut seen = vec![0; roots.len()];
     loop {
         for (root, seen) in roots.iter().zip(&mut seen) {
-            *seen += usize::from(root.join(files[*seen]).exists());
+            *seen += usize::from(has_file(root, files[*seen]));
         }
         if let Some(index) = seen.iter().position(|seen| *seen == files.len()) {
             return index;
@@ -180,6 +180,15 @@ async fn wait_for_files(roots: &[PathBuf], files: &[&str]) -> usize {
         assert!(Instant::now() < deadline, "no host reached {files:?}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
+}
+
+/// Whether a file exists below `root`. One component of its path may be `*`.
+fn has_file(root: &std::path::Path, file: &str) -> bool {
+    let Some((parent, rest)) = file.split_once("/*/") else {
+        return root.join(file).exists();
+    };
+    let mut entries = root.join(parent).read_dir().into_iter().flatten().flatten();
+    entries.any(|entry| entry.path().join(rest).exists())
 }
 
 impl AegisCluster {
