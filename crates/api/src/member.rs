@@ -9,6 +9,7 @@ use std::sync::Arc;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::base::version;
+use aegis_updates_core::decision::forecast::Forecast;
 use aegis_updates_core::decision::wait::Wait;
 use aegis_updates_core::fleet::view::{Host, Liveness, Sample};
 use aegis_updates_core::plans::gates::BlockedGate;
@@ -100,6 +101,9 @@ pub struct PreviewNode {
     /// error, or the leader runs an older version.
     #[serde(default)]
     pub origin_failed: Option<bool>,
+    // The known reasons for which the host would refuse the plan after it has started.
+    #[serde(default)]
+    pub forecast: Forecast,
 }
 
 impl PreviewNode {

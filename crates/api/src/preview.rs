@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
+use aegis_updates_core::decision::forecast::Forecast;
 use aegis_updates_core::decision::{attention, gates, handoff, handover, order};
 use aegis_updates_core::fleet::node::Node;
 use aegis_updates_core::fleet::view::{ClusterView, Liveness};
@@ -253,6 +254,7 @@ fn waves(
         artifact_bytes: None,
         artifact_error: None,
         origin_failed: None,
+        forecast: Forecast::default(),
     };
     let (canaries, others) = nodes.split_at(nodes.len().min(strategy.canary as usize));
     let waves = [canaries, others].map(|nodes| match strategy.order {

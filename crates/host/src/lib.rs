@@ -23,7 +23,7 @@
 //! | Binaries | `binary`, `installation`, `shared_binary`, `trust` |
 //! | Processes | `process`, `supervisor` |
 //! | Health and traffic | `adapter`, `availability` |
-//! | Data | `copies`, `protection`, and the root `helper` |
+//! | Data | `copies`, `protection`, `forecast`, and the root `helper` |
 //! | Utilities | `storage`, `system` |
 //!
 //! See `docs/internals/host-agent.md` for the design.
@@ -34,6 +34,7 @@ pub mod availability;
 pub mod binary;
 pub mod copies;
 pub mod executor;
+pub mod forecast;
 pub mod helper;
 pub mod installation;
 pub mod process;

@@ -170,6 +170,7 @@ fn peer_seeds() -> Vec<Vec<u8>> {
             supports: Some(Supported::THIS_BUILD),
             wall_ms: Some(1_795_000_000_000),
             ca_rotation_step: None,
+            is_in_memory: false,
             applied: None,
         }),
     ));

@@ -12,6 +12,7 @@ pub(crate) mod drain;
 pub(crate) mod edit;
 mod export_lines;
 mod findings;
+mod forecast;
 pub(crate) mod hold;
 pub(crate) mod journal;
 pub(crate) mod journal_export;

@@ -7,6 +7,7 @@
 //! A gate is a safety check that can block a plan. `Exit::Reached` means success.
 
 use std::collections::BTreeSet;
+use std::io::{IsTerminal as _, stdin};
 use std::path::PathBuf;
 
 use aegis_updates_api::client::{Error, PlanQuery};
@@ -29,6 +30,7 @@ use aegis_updates_core::plans::spec::Kind;
 use aegis_updates_core::plans::version;
 use clap::{Args, Subcommand};
 
+use super::forecast::KnownRefusal;
 use super::restart::{RestartArgs, restart};
 use super::rollback::{self, RollbackArgs};
 use super::status::{WIDTH, wrapped};
@@ -159,6 +161,9 @@ pub(crate) async fn run(session: &Session, verbs: Verbs) -> CommandResult {
 async fn roll(session: &Session, args: RollArgs) -> CommandResult {
     let body = args.release.into_request(session).await?;
     if args.instead {
+        if let Some(exit) = refuse_successor(session, &body).await? {
+            return Ok(exit);
+        }
         cancel_active_plan(session, None, &body).await?;
     }
     update(session, body, args.detach).await
@@ -184,6 +189,9 @@ pub(crate) async fn supersede(session: &Session, id: PlanId, release: Release) -
     let PlanResponse { plan, .. } = session.client.plan(&id).await?;
     check_predecessor(&plan)?;
     let body = release.into_request(session).await?.superseding(&plan);
+    if let Some(exit) = refuse_successor(session, &body).await? {
+        return Ok(exit);
+    }
     if plan.status == PlanStatus::Pending {
         check_successor(session, id, &body).await?;
         confirm::yes_no(session, &format!("Cancel {id}, which has not started?"))?;
@@ -297,6 +305,11 @@ pub(crate) async fn run_plan(
         return follow(session, &running.to_string(), detach).await;
     }
     let description = describe_preview(&preview).map_err(Failure::NotConfirmed)?;
+    // A script still gets its plan, whose ID and result it may read.
+    let refusal = KnownRefusal::find(&preview);
+    if let Some(refusal) = refusal.as_ref().filter(|_| will_ask(session)) {
+        return Ok(refusal.report());
+    }
     note!("{description}");
     if is_up_to_date(&preview) {
         // Only a release from an earlier plan or upload is resolved without reading its source.
@@ -317,7 +330,24 @@ pub(crate) async fn run_plan(
     if detach {
         note!("started plan {id}. To follow it, run `aegis-updates watch {id}`");
     }
-    follow(session, &id, detach).await
+    let exit = follow(session, &id, detach).await?;
+    if let Some(refusal) = refusal.filter(|_| exit == Exit::PlanFailed) {
+        refusal.print_advice();
+    }
+    Ok(exit)
+}
+
+fn will_ask(session: &Session) -> bool {
+    !session.globals.yes && stdin().is_terminal()
+}
+
+/// Reports a known refusal of a plan that replaces another, before the question that cancels that one.
+async fn refuse_successor(session: &Session, body: &CreatePlan) -> Result<Option<Exit>, Failure> {
+    if !will_ask(session) {
+        return Ok(None);
+    }
+    let preview: Preview = session.client.preview_plan(body).await?;
+    Ok(KnownRefusal::find(&preview).map(|it| it.report()))
 }
 
 /// Returns the running plan that installs the previewed release on the previewed nodes, so that a

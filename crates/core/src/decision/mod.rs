@@ -19,6 +19,7 @@ pub mod decide;
 mod degraded;
 mod disk_faults;
 pub(crate) mod down_hosts;
+pub mod forecast;
 pub mod gates;
 mod group_problems;
 mod group_quorum;

@@ -148,6 +148,8 @@ pub struct Host {
     /// The log index that the host's member had applied at that sample. Older daemons do not report
     /// it.
     pub applied: Option<u64>,
+    /// Whether the database is known to run without a data directory.
+    pub is_in_memory: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -13,6 +13,7 @@ use std::time::Duration;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::text::strip_escapes;
 use aegis_updates_core::data::copy::{CopyId, CopyInfo};
+use aegis_updates_core::decision::forecast::Forecast;
 use aegis_updates_core::plans::origins::{Origins, archive_digest};
 use aegis_updates_core::releases::repository::Repository;
 use aegis_updates_core::state_machine::commands::UpdateAddresses;
@@ -24,6 +25,7 @@ use aegis_updates_host::binary::fetch::upload::Upload;
 use aegis_updates_host::binary::inspect::{Finding, InspectRequest, Inspector};
 use aegis_updates_host::binary::{Client, Error, free_space, published_digest, require_writable};
 use aegis_updates_host::executor::{HostPaths, SINGLE_BINARY_RELEASE};
+use aegis_updates_host::forecast::Forecaster;
 use aegis_updates_host::process::ProcessManager;
 use aegis_updates_host::protection::catalog::Catalog;
 use aegis_updates_host::protection::preview::DataPreview;
@@ -157,6 +159,24 @@ impl LocalHost for DaemonHost {
         })
     }
 
+    fn forecast(&self) -> BoxFuture<'_, Forecast> {
+        Box::pin(async move {
+            match self.forecaster() {
+                Some(forecaster) => forecaster.forecast().await,
+                None => Forecast::default(),
+            }
+        })
+    }
+
+    fn is_in_memory(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            match self.forecaster() {
+                Some(forecaster) => forecaster.is_in_memory().await,
+                None => false,
+            }
+        })
+    }
+
     fn published_digest(
         &self,
         url: String,
@@ -286,6 +306,18 @@ impl LocalHost for DaemonHost {
 }
 
 impl DaemonHost {
+    fn forecaster(&self) -> Option<Forecaster<'_>> {
+        let (_, port) = database_endpoint(&self.addresses.address)
+            .ok()?
+            .rsplit_once(':')?;
+        Some(Forecaster {
+            catalog: self.catalog.as_ref()?,
+            preview: self.data_preview.as_ref()?,
+            install: &self.paths.install,
+            port: port.parse().ok()?,
+        })
+    }
+
     fn catalog(&self) -> Result<&Catalog, &'static str> {
         let catalog = self.catalog.as_ref();
         catalog.ok_or("the database adapter is not configured")

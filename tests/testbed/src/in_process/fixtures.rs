@@ -350,6 +350,7 @@ impl Rig {
                 supports: Some(Supported::FIRST),
                 wall_ms: None,
                 ca_rotation_step: None,
+                is_in_memory: false,
                 applied: Some(state.head.applied),
             };
             assert!(

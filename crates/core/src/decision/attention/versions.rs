@@ -9,7 +9,7 @@ use crate::decision::wait_reasons::{Wait, WaitKind};
 use crate::decision::{mixed_versions, wait_reasons};
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host};
-use crate::plans::plan::Status;
+use crate::plans::plan::{Plan, Status};
 use crate::plans::spec::Kind;
 use crate::state_machine::commands::plan::roll_back_plan::{newest_update, targets};
 use crate::state_machine::state::State;
@@ -33,6 +33,12 @@ pub(super) fn mixed_versions_wait(state: &State, view: &ClusterView) -> Option<W
     });
     let summary = summary.collect::<Vec<_>>().join("; ");
     let mut wait = wait_reasons::mixed_versions(&summary, is_by_scope(state, &running_digests));
+    if let Some(omitted) = omitted_in_memory(state, view, &running_digests) {
+        wait.kind = WaitKind::Offer;
+        return Some(wait.then(format!(
+            "the last update left out {omitted}, where a restart erases all data because there is no --data-dir"
+        )));
+    }
     // Suggest nothing during a drain, or for versions that differ by scope on purpose.
     if state.active_plan().is_some() {
         wait = wait.then("no roll or rollback can start until the drain ends");
@@ -47,6 +53,23 @@ pub(super) fn mixed_versions_wait(state: &State, view: &ClusterView) -> Option<W
         }
     }
     Some(wait)
+}
+
+/// Names the nodes without a data directory that the newest update left out, if all other nodes run
+/// one binary. Such a difference is deliberate, and no roll ends it without a loss.
+fn omitted_in_memory(
+    state: &State,
+    view: &ClusterView,
+    running_digests: &BTreeMap<&NodeName, Digest>,
+) -> Option<String> {
+    let is_started = |plan: &&Plan| plan.is_update() && plan.nodes.values().any(|it| it.permitted);
+    let plan = state.plans.values().rev().find(is_started)?;
+    let (omitted, others): (Vec<_>, Vec<_>) = running_digests.iter().partition(|&(&name, _)| {
+        view.hosts.get(name).is_some_and(|it| it.is_in_memory) && !plan.nodes.contains_key(name)
+    });
+    let digests: BTreeSet<_> = others.iter().map(|(_, digest)| digest).collect();
+    let names: Vec<&str> = omitted.iter().map(|(name, _)| name.as_str()).collect();
+    (digests.len() == 1).then(|| format_names(&names))
 }
 
 /// Warns that a roll to all nodes includes those that the newest update left out. The operator may

@@ -181,6 +181,12 @@ fn roll_advice_warns_about_nodes_that_were_left_out() {
     let note = single_wait(&fixture).next.unwrap();
     assert!(note.starts_with("plan p-1 left out n3;"), "{note}");
     assert!(note.contains("--accept-loss"), "{note}");
+
+    fixture.host(3).is_in_memory = true;
+    let wait = single_wait(&fixture);
+    assert_eq!((wait.kind, commands(&wait)), (WaitKind::Offer, vec![]));
+    set_running(&mut fixture, 2, "1.0.0", b"old");
+    assert_eq!(single_wait(&fixture).kind, WaitKind::NeedsPerson);
 }
 
 /// While a host is unreachable, resuming would have no effect.

@@ -66,6 +66,7 @@ struct HostRecord {
     rotation_step: Option<Step>,
     /// The index of the last log entry that the host reported as applied.
     applied: Option<u64>,
+    is_in_memory: bool,
     unhealthy_since: Option<Instant>,
     /// When a sample last ended a period in which the host was unreachable.
     reconnected_at: Option<Instant>,
@@ -129,18 +130,20 @@ impl SampleStore {
         self.arrived.notify_one();
     }
 
-    /// Records the applied index and CA rotation step that came with a host's latest sample.
+    /// Records what else came with a host's latest sample.
     pub fn record_progress(
         &self,
         term: u64,
         node: &NodeName,
         applied: Option<u64>,
         step: Option<Step>,
+        is_in_memory: bool,
     ) {
         let mut samples = self.lock();
         let samples = samples.as_mut().filter(|entry| entry.term == term);
         if let Some(entry) = samples.and_then(|samples| samples.hosts.get_mut(node)) {
             (entry.applied, entry.rotation_step) = (applied, step);
+            entry.is_in_memory = is_in_memory;
         }
     }
 
@@ -333,6 +336,7 @@ impl TermSamples {
                 .last_probe_success
                 .map(|at| Millis(millis(since(at)))),
             ca_rotation_step: record.rotation_step,
+            is_in_memory: record.is_in_memory,
             applied: record.applied,
             disk_fault: None,
         }

@@ -21,7 +21,7 @@ use crate::control::peers::client;
 use crate::control::peers::wire::{self, HostCheck, HostCheckRequest};
 
 /// Kept short, because an operator is waiting for the preview.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl MemberService {
     /// Checks the release on the local host. Returns an empty result on timeout.

@@ -134,6 +134,7 @@ impl MemberService {
                 &request.node,
                 request.applied,
                 request.ca_rotation_step,
+                request.is_in_memory,
             );
         }
         SampleResponse {
@@ -156,6 +157,7 @@ impl MemberService {
         if self.replica.is_outdated() {
             return;
         }
+        let is_in_memory = sample.healthy && self.is_in_memory().await;
         let view = self.replica.consensus();
         let request = SampleRequest {
             node,
@@ -163,6 +165,7 @@ impl MemberService {
             supports: Some(version::Supported::THIS_BUILD),
             wall_ms: Some(clock::wall_ms(&self.replica.clock().now())),
             ca_rotation_step: self.completed_rotation_step(),
+            is_in_memory,
             applied: Some(self.replica.state().head.applied),
         };
         let sent_at = Instant::now();

@@ -7,6 +7,7 @@
 //! previews or CA rotation.
 
 mod authority;
+mod forecast;
 mod host_checks;
 mod host_reports;
 mod join;
@@ -24,6 +25,7 @@ use aegis_updates_api::member::Identity;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::data::copy::{CopyId, CopyInfo};
+use aegis_updates_core::decision::forecast::Forecast;
 use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::releases::repository::Repository;
 use aegis_updates_core::snapshots::Signed;
@@ -66,6 +68,16 @@ pub trait LocalHost: Send + Sync + 'static {
     /// Returns warnings about the kinds of data loss that this host's checks cannot detect.
     fn data_cautions(&self) -> BoxFuture<'_, Vec<String>> {
         Box::pin(ready(Vec::new()))
+    }
+
+    /// Returns the known reasons for which this host would refuse a restart.
+    fn forecast(&self) -> BoxFuture<'_, Forecast> {
+        Box::pin(ready(Forecast::default()))
+    }
+
+    /// Returns whether the database is known to run without a data directory.
+    fn is_in_memory(&self) -> BoxFuture<'_, bool> {
+        Box::pin(ready(false))
     }
 
     /// Looks up the digest of the file at `url` in the checksum file beside it.
@@ -153,6 +165,7 @@ pub struct MemberService {
     local_host: Arc<dyn LocalHost>,
     /// The local host's latest health sample, and when it was taken.
     last_sample: Mutex<Option<(Instant, Sample)>>,
+    forecasts: forecast::Caches,
     /// Serializes the membership changes that this member makes.
     membership_lock: tokio::sync::Mutex<()>,
     /// Serializes changes to this host's certificates and keys.
@@ -173,6 +186,7 @@ impl MemberService {
             key_store: KeyStore::new(keys),
             local_host,
             last_sample: Mutex::new(None),
+            forecasts: forecast::Caches::default(),
             membership_lock: tokio::sync::Mutex::new(()),
             keys_lock: tokio::sync::Mutex::new(()),
             notification_failures: notifier::Failures::default(),

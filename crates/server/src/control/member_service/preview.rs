@@ -36,8 +36,11 @@ impl MemberService {
                 None => BTreeMap::new(),
             }
         };
-        let (mut checks, data_warnings) =
-            tokio::join!(checks, self.collect_data_cautions(&state, &request.spec));
+        let (mut checks, data_warnings, ()) = tokio::join!(
+            checks,
+            self.collect_data_cautions(&state, &request.spec),
+            self.add_forecasts(&state, &request.spec, &mut preview)
+        );
         preview.cautions.extend(data_warnings);
         preview.binary_path = checks.values().find_map(|check| check.binary_path.clone());
         let stored_bytes = checks.values().find_map(|check| check.stored_bytes);

@@ -39,6 +39,8 @@ pub(crate) const PREVIEW: &str = "/peer/preview";
 pub(crate) const HOST_CHECK: &str = "/peer/look";
 /// Returns warnings about what the host's data checks cannot verify. Requires cluster version 2.
 pub(crate) const DATA_CAUTIONS: &str = "/peer/data-cautions";
+/// Returns the known reasons for which the host would refuse a restart. Older daemons lack it.
+pub(crate) const FORECAST: &str = "/peer/forecast";
 /// Returns the last lines of the receiver's database log.
 pub const LOG: &str = "/peer/log";
 /// Lists the receiver's data-directory copies.
@@ -106,6 +108,9 @@ pub struct SampleRequest {
     /// The index of the last entry that the sender has applied.
     #[serde(default)]
     pub applied: Option<u64>,
+    /// Whether the database is known to run without a data directory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_in_memory: bool,
 }
 
 /// Tells a host whether its sample reached the leader, and when a majority last acknowledged that

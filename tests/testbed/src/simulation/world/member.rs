@@ -244,6 +244,7 @@ impl LeaderState {
                 .map(|(_, serves)| serves),
             since_last_serving: record.served_ms.map(age_of),
             ca_rotation_step: None,
+            is_in_memory: false,
             applied: record.applied,
         }
     }

@@ -1,0 +1,79 @@
+//! The refusals of a host's data checks that are known before a plan starts.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::data::OTHER_FILES;
+use crate::plans::data_policy::{DataPolicy, REPLICATED_WRITES};
+
+/// Why a host would refuse to restart its database. An empty value does not rule out a refusal.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Forecast {
+    /// The data models that a restart erases, because the database has no data directory.
+    pub erases: BTreeSet<String>,
+    /// The host cannot run a rehearsal.
+    pub cannot_rehearse: bool,
+    /// The host cannot store the writes that peers replicate during the restart.
+    pub misses_writes: bool,
+}
+
+impl Forecast {
+    /// Removes what `policy` allows.
+    pub fn under(mut self, policy: &DataPolicy) -> Self {
+        // Only the host knows which models `other-files` includes.
+        self.erases
+            .retain(|model| !policy.accepts(model) && !policy.accepts(OTHER_FILES));
+        self.cannot_rehearse &= !policy.skip_rehearsal;
+        self.misses_writes &= !policy.accepts(REPLICATED_WRITES);
+        self
+    }
+
+    pub fn is_refusal(&self) -> bool {
+        *self != Self::default()
+    }
+
+    /// Returns the models that the plan would have to accept the loss of.
+    pub fn losses(&self) -> impl Iterator<Item = &str> {
+        let erased = self.erases.iter().map(String::as_str);
+        erased.chain(self.misses_writes.then_some(REPLICATED_WRITES))
+    }
+
+    pub fn erasure_warning(&self) -> Option<String> {
+        let models = Vec::from_iter(self.erases.iter().cloned()).join(",");
+        (!models.is_empty()).then(|| {
+            format!(
+                "the database runs without --data-dir, so a restart erases its data, and plans on this node need \
+                 --accept-loss {models}"
+            )
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusal_remains_until_the_policy_allows_every_cause() {
+        let forecast = Forecast {
+            erases: ["kv".to_owned()].into(),
+            cannot_rehearse: true,
+            misses_writes: true,
+        };
+        let losses: Vec<String> = forecast.losses().map(str::to_owned).collect();
+        let is_refused = |losses, skip| {
+            forecast
+                .clone()
+                .under(&DataPolicy::new(losses, skip).unwrap())
+                .is_refusal()
+        };
+        assert!(!is_refused(&losses, true));
+        assert!(is_refused(&losses, false));
+        assert!(is_refused(&losses[..1], true));
+        assert!(is_refused(&losses[1..], true));
+    }
+}

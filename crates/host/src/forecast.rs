@@ -1,0 +1,110 @@
+//! Finds the reasons for which this host's data checks would refuse any restart. It changes nothing,
+//! and reports nothing that it could not determine.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_core::data::reading::Reading;
+use aegis_updates_core::decision::forecast::Forecast;
+
+use crate::adapter::aegis::count::{Context, KnownItems, Server};
+use crate::helper::Job;
+use crate::helper::file_jobs::Location;
+use crate::installation::install::Install;
+use crate::process::launch::{Launch, argument};
+use crate::process::proc;
+use crate::protection::catalog::Catalog;
+use crate::protection::preview::DataPreview;
+use crate::storage::files::run_blocking;
+use crate::system::wall_clock::unix_ms;
+
+pub struct Forecaster<'a> {
+    pub catalog: &'a Catalog,
+    pub preview: &'a DataPreview,
+    pub install: &'a Install,
+    /// The database's port.
+    pub port: u16,
+}
+
+impl Forecaster<'_> {
+    pub async fn forecast(&self) -> Forecast {
+        let (mut forecast, adapter) = (Forecast::default(), &self.catalog.adapter);
+        let Some(launch) = self.launch().await else {
+            return forecast;
+        };
+        let is_in_memory = self.lacks_directory(Some(&launch));
+        if is_in_memory {
+            forecast.erases = self.erased_models(&launch).await;
+        }
+        // Without warnings, both probes have just passed.
+        if !self.preview.warnings().await.is_empty() && adapter.is_countable().await == Some(true) {
+            forecast.cannot_rehearse =
+                !is_in_memory && self.is_unavailable(Job::ProbeSandbox).await;
+            forecast.misses_writes = argument(&launch.arguments, &["--peers"])
+                .is_some_and(|it| !it.is_empty())
+                && adapter.accepts_replication().await == Some(true)
+                && self.is_unavailable(Job::ProbeListener).await;
+        }
+        forecast
+    }
+
+    pub async fn is_in_memory(&self) -> bool {
+        self.lacks_directory(None)
+            && self
+                .launch()
+                .await
+                .is_some_and(|it| self.lacks_directory(Some(&it)))
+    }
+
+    fn lacks_directory(&self, launch: Option<&Launch>) -> bool {
+        let Catalog {
+            adapter,
+            data_dir,
+            helper,
+        } = self.catalog;
+        adapter.is_in_memory_without_data_dir()
+            && Location::find(adapter, data_dir.as_ref(), launch, &helper.directory).is_none()
+    }
+
+    async fn launch(&self) -> Option<Launch> {
+        let (install, port) = (self.install.clone(), self.port);
+        run_blocking(move || Launch::from_pid(proc::find_database(&install, port)?)).await
+    }
+
+    async fn is_unavailable(&self, probe: Job) -> bool {
+        let result = self.catalog.helper.run::<()>(probe).await;
+        result.is_err_and(|why| !why.may_pass())
+    }
+
+    /// Returns the models that have records, except those that a plan carries across the restart.
+    async fn erased_models(&self, launch: &Launch) -> BTreeSet<String> {
+        let adapter = &self.catalog.adapter;
+        let context = Context {
+            server: Server::Live {
+                started_unix_ms: 0,
+                has_copy: false,
+            },
+            known: KnownItems::default(),
+            graph: None,
+            unix_ms: unix_ms(),
+        };
+        match adapter.count(&context, async { Ok(None) }).await {
+            Ok((reading, _)) => {
+                let losses = reading.losses(&Reading::default()).into_iter();
+                let mut models: BTreeSet<_> = losses.map(|loss| loss.model).collect();
+                // Each start creates this user again.
+                if launch.environment.contains_key("AEGIS_ADMIN_USERNAME")
+                    && reading.total("users") == Some(1)
+                {
+                    models.remove("users");
+                }
+                &models - &adapter.models_in_memory()
+            }
+            // Without a login, every model may have records, and none can be carried.
+            Err(why) if why.is_login() => {
+                let stored: BTreeSet<_> = adapter.model_files().into_keys().collect();
+                &(&stored - &adapter.added_models()) | &adapter.models_in_memory()
+            }
+            Err(_) => BTreeSet::new(),
+        }
+    }
+}

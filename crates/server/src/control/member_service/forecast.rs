@@ -1,0 +1,90 @@
+//! Adds to a plan preview the refusals that the hosts already know of.
+
+use std::time::Duration;
+
+use aegis_updates_api::member::Preview;
+use aegis_updates_core::base::version::Cluster;
+use aegis_updates_core::decision::forecast::Forecast;
+use aegis_updates_core::plans::spec::{Kind, Spec};
+use aegis_updates_core::state_machine::state::State;
+use futures_util::future::join_all;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+
+use super::MemberService;
+use super::host_checks::CHECK_TIMEOUT;
+use crate::control::peers::{client, wire};
+
+/// Limits the counts that previews cause, because even a read-only user can request one.
+const FORECAST_LIFETIME: Duration = Duration::from_secs(1);
+/// Limits how often health samples search for the database's process.
+const STORAGE_LIFETIME: Duration = Duration::from_secs(20);
+
+#[derive(Default)]
+pub(super) struct Caches {
+    forecast: Cache<Forecast>,
+    is_in_memory: Cache<bool>,
+}
+
+#[derive(Default)]
+struct Cache<T>(Mutex<Option<(Instant, T)>>);
+
+impl<T: Clone> Cache<T> {
+    async fn get(&self, lifetime: Duration, fresh: impl Future<Output = T>) -> T {
+        let mut cached = self.0.lock().await;
+        if let Some((_, value)) = cached.as_ref().filter(|(at, _)| at.elapsed() < lifetime) {
+            return value.clone();
+        }
+        let value = fresh.await;
+        *cached = Some((Instant::now(), value.clone()));
+        value
+    }
+}
+
+impl MemberService {
+    /// Returns the local host's forecast, which is empty after a timeout.
+    pub async fn forecast(&self) -> Forecast {
+        let forecast = self
+            .forecasts
+            .forecast
+            .get(FORECAST_LIFETIME, self.local_host.forecast());
+        timeout(CHECK_TIMEOUT, forecast).await.unwrap_or_default()
+    }
+
+    pub(super) async fn is_in_memory(&self) -> bool {
+        let cache = &self.forecasts.is_in_memory;
+        cache
+            .get(STORAGE_LIFETIME, self.local_host.is_in_memory())
+            .await
+    }
+
+    pub(super) async fn add_forecasts(&self, state: &State, spec: &Spec, preview: &mut Preview) {
+        if spec.kind() == Kind::Drain || state.head.version < Cluster::SECOND {
+            return;
+        }
+        let peers = self.replica.member().peer_client();
+        let requests = preview.waves.iter_mut().flatten().map(async |node| {
+            let member = state
+                .nodes
+                .get(&node.node)
+                .filter(|_| !node.already_there)?
+                .member;
+            let forecast = if member == self.replica.me() {
+                self.forecast().await
+            } else {
+                client::request(&peers, member, wire::FORECAST, &(), CHECK_TIMEOUT)
+                    .await
+                    .ok()?
+            };
+            node.forecast = forecast.under(&spec.data);
+            // The hosts' cautions already have the other causes.
+            Some(format!(
+                "on {}: {}",
+                node.node,
+                node.forecast.erasure_warning()?
+            ))
+        });
+        let warnings = join_all(requests).await;
+        preview.cautions.extend(warnings.into_iter().flatten());
+    }
+}
