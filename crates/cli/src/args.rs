@@ -256,11 +256,14 @@ pub enum Verb {
         /// Also start the daemons, and form and arm a cluster of this host's nodes
         ///
         /// Shows the steps and asks once. The cluster accepts only uploaded releases. Nodes that share
-        /// a binary each move to their own copy in their first roll. Safe to repeat.
-        #[arg(long, conflicts_with_all = ["config", "port", "name"])]
+        /// a binary each move to their own copy in their first roll. Safe to repeat. With --port, adds
+        /// only that node.
+        #[arg(long, conflicts_with_all = ["config", "name"])]
         set_up: bool,
     },
     /// Check this host for problems and suggest fixes
+    ///
+    /// If the default configuration file does not exist, checks each of this host's daemons.
     Doctor {
         /// Configuration file
         #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]

@@ -1,10 +1,11 @@
 //! Runs `doctor`, in the daemon's sandbox if it has one, and prints the results.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use aegis_updates_cli::output::term::{self, note};
 use aegis_updates_cli::{Exit, Format, output};
-use aegis_updates_server::config::Config;
+use aegis_updates_server::config::{Config, DEFAULT_PATH};
+use aegis_updates_server::daemon::adopt::installed_paths;
 use aegis_updates_server::daemon::doctor;
 use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,9 @@ pub struct Check {
     pub name: String,
     pub status: Status,
     pub message: Option<String>,
+    /// The configuration of the daemon that was checked.
+    #[serde(default)]
+    pub config: PathBuf,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,17 +36,49 @@ pub enum Status {
     Fail,
 }
 
-/// Runs `doctor`, which checks this host's setup and prints one line per check.
+/// Runs `doctor`, which checks this host's setup and prints one line per check. If the default
+/// configuration does not exist, it checks each of the host's daemons.
 pub async fn doctor(path: &Path, format: Format) -> Exit {
-    let Ok(config) = read(path) else {
-        return Exit::Configuration;
+    let mut others = installed_paths();
+    others.retain(|other| path == Path::new(DEFAULT_PATH) && other != path);
+    let paths = match path.exists() || others.is_empty() {
+        true => vec![path.to_owned()],
+        false => std::mem::take(&mut others),
     };
-    let diagnosis = diagnose(&config, path).await;
-    output::print_for_programs(format, &diagnosis);
+    let (mut checks, mut exit) = (Vec::new(), Exit::Reached);
+    for file in &paths {
+        if file != path {
+            term::data(&format!("# {}", file.display()));
+        }
+        let Ok(config) = read(file) else {
+            exit = Exit::Configuration;
+            continue;
+        };
+        let diagnosis = diagnose(&config, file).await;
+        print(&diagnosis);
+        checks.extend(diagnosis.checks);
+    }
+    for other in others {
+        note!(
+            "This host has another daemon. To check it, run `aegis-updates doctor --config {}`",
+            other.display()
+        );
+    }
+    if checks.iter().any(|check| check.status == Status::Fail) {
+        exit = Exit::Configuration;
+    }
+    if !checks.is_empty() {
+        output::print_for_programs(format, &Diagnosis { checks });
+    }
+    exit
+}
+
+fn print(diagnosis: &Diagnosis) {
     for Check {
         name,
         status,
         message,
+        ..
     } in &diagnosis.checks
     {
         let message = message.as_deref().unwrap_or_default();
@@ -51,15 +87,6 @@ pub async fn doctor(path: &Path, format: Format) -> Exit {
             Status::Warn => format!("warn {name}: {message}"),
             Status::Fail => format!("FAIL {name}: {message}"),
         });
-    }
-    if diagnosis
-        .checks
-        .iter()
-        .any(|check| check.status == Status::Fail)
-    {
-        Exit::Configuration
-    } else {
-        Exit::Reached
     }
 }
 
@@ -85,6 +112,7 @@ pub async fn diagnose(config: &Config, path: &Path) -> Diagnosis {
                 .as_ref()
                 .map_or(Status::Ok, |_| Status::Fail),
             message: finding.problem,
+            config: path.to_owned(),
         });
     let warnings = doctor::warnings(config)
         .await
@@ -93,6 +121,7 @@ pub async fn diagnose(config: &Config, path: &Path) -> Diagnosis {
             name: name.to_owned(),
             status: Status::Warn,
             message: Some(warning),
+            config: path.to_owned(),
         });
     Diagnosis {
         checks: findings.chain(warnings).collect(),

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use aegis_updates_cli::output::term;
 use aegis_updates_cli::output::term::note;
 use aegis_updates_cli::{Exit, Globals, output};
-use aegis_updates_server::config::DEFAULT_PATH;
+use aegis_updates_server::config::{Config, DEFAULT_PATH};
 use aegis_updates_server::daemon::adopt::{self, AdoptOptions, GeneratedConfig};
 use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
 use serde_json::json;
@@ -17,7 +17,7 @@ use super::{fail, fail_storage, read};
 /// sets up its login.
 pub async fn adopt(options: &AdoptOptions, globals: &Globals) -> Exit {
     let configs = match adopt::adopt(options) {
-        Ok(configs) => configs,
+        Ok(adoption) => adoption.configs,
         Err(message) => return fail(Exit::Refused, message),
     };
     let paths: Vec<_> = configs.iter().map(|config| config.path.clone()).collect();
@@ -49,6 +49,12 @@ pub async fn adopt(options: &AdoptOptions, globals: &Globals) -> Exit {
         return Exit::Reached;
     }
     note!("The database was not changed and is still running.");
+    if let Some(config) = configs.first().and_then(|it| read(&it.path).ok()) {
+        note!(
+            "Once the daemon is running, its web page is at {}",
+            web_page(&config)
+        );
+    }
     let can_set_up = |config: &GeneratedConfig| {
         config.node.is_single_host && DaemonUnit::for_config(&config.path).is_some()
     };
@@ -71,6 +77,11 @@ pub async fn adopt(options: &AdoptOptions, globals: &Globals) -> Exit {
         ),
     }
     Exit::Reached
+}
+
+/// Returns the address of a daemon's web page.
+pub fn web_page(config: &Config) -> String {
+    config.listen.api_address(config.tls.is_some())
 }
 
 /// Fails if the file of a new configuration exists and describes another database.

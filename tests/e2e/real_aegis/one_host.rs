@@ -1,6 +1,7 @@
 //! Tests the way from the deployment that Aegis ships to a finished roll, with `adopt --set-up` and
 //! with the manual steps that `adopt` prints.
 
+mod later_changes;
 pub mod layout;
 
 use std::process::Stdio;
@@ -64,13 +65,17 @@ async fn set_up_and_roll(manager: Manager) {
         nodes[0].write(Model::Sql, id).await.unwrap();
         written.entry(Model::Sql).or_default().insert(id);
     }
-    let list_files = "find /opt/Aegis-DB -printf '%p %i %m %C@\\n'";
+    let list_files = "find /opt/Aegis-DB -type f ! -name '.*' -exec sha256sum {} + | sort";
     let files = layout.run(list_files);
 
     let screen = layout.run("in_terminal 'aegis-updates adopt --set-up' 1");
     assert_eq!(screen.matches("[y/N]").count(), 1);
-    let change = r#"script: "/opt/aegis-updates/axonml/aegis-server""#;
-    assert_eq!(screen.contains(change), manager == Manager::Pm2);
+    assert!(screen.contains("http://127.0.0.1:7460") && !screen.contains("ecosystem"));
+    // The load balancer is on another host.
+    layout.run(
+        "sed -i '/^agent_check/s/127.0.0.1/0.0.0.0/' /etc/aegis-updates/*.toml
+        systemctl restart 'aegis-updates@*'; within 60 status_has '^OK 3 nodes'",
+    );
     assert_starts(&layout, 1);
 
     let traffic = Traffic::start(balancer, &STORED_MODELS, 1000);
@@ -84,7 +89,7 @@ async fn set_up_and_roll(manager: Manager) {
     layout.run(
         r#"for port in $PORTS; do
             process=/proc/$(pid_of $port) name=${NAMES[$port]}
-            [ $(readlink $process/exe) = /opt/aegis-updates/${name,,}/aegis-server ]
+            [ $process/exe -ef /opt/aegis-updates/${name,,}/aegis-server ]
             [ $(readlink $process/cwd):$(stat -c %U $process) = /opt/$name:aegis ]
             grep -qzx RUST_LOG=info $process/environ
         done
@@ -137,11 +142,16 @@ fn host_setups_interrupted_set_up_with_a_node_in_memory() {
     assert_starts(&layout, 1);
     layout.run(&format!(
         r#"curl -fs localhost:9090/api/v1/kv/keys --json '{{"key":"a","value":1}}'
-        if aegis-updates roll {NEW} --file /releases/{NEW} --yes > refusal 2>&1; then exit 1; fi
-        cat refusal; grep -q -e --data-dir refusal; grep -q -e --nodes refusal
-        $(tail -n 1 screen | sed 's/VERSION/{NEW}/; s|FILE|/releases/{NEW}|') --yes {FAST}
+        roll='aegis-updates roll {NEW} --file /releases/{NEW} {FAST}'
+        exits_with 10 in_terminal "$roll" 1 > refusal || {{ cat refusal; false; }}
+        cat refusal; grep -q -e --data-dir refusal; exits_with 1 grep -F '[y/N]' refusal
+        tail -n 1 screen | grep -e '--nodes axonml,nexusscribe'
+        eval "$(grep '^ *aegis-updates.*--nodes' refusal) --yes"
         serves {NEW} 7001; serves {NEW} 9091; curl -fs localhost:9090/api/v1/kv/keys/a
-        aegis-updates status; aegis-updates adopt 2>&1 | grep 'no change'"#
+        aegis-updates status; within 20 status_has ^OK; exits_with 1 status_has 'aegis-updates roll '
+        aegis-updates adopt 2>&1 | grep 'no change'
+        exits_with 10 $roll --yes; within 20 status_has ^OK
+        eval "$(grep '^ *aegis-updates.*--accept-loss' refusal) --yes"; all_serve {NEW}"#
     ));
 }
 

@@ -29,7 +29,7 @@ use aegis_updates_host::installation::install::Install;
 use aegis_updates_host::installation::marker;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::subprocess;
-use aegis_updates_host::process::systemd::unit_of;
+use aegis_updates_host::process::systemd::{shell_quote, unit_of};
 use aegis_updates_host::process::{pm2_shell_command, proc};
 use aegis_updates_host::storage::files;
 use futures_util::future::{BoxFuture, join_all};
@@ -288,7 +288,9 @@ pub async fn warnings(config: &Config) -> Vec<(&'static str, String)> {
     };
     let expiring = super::certificates::describe(config, WaitKind::Offer);
     let setup = super::database_setup::warnings(config, pid).await;
+    let vault = super::database_setup::vault_warning(config, pid).await;
     let warnings = [
+        ("vault", vault.as_deref()),
         ("certificate renewal", expiring.as_deref()),
         ("database user", same_user),
         ("release origins", unrestricted.await),
@@ -358,9 +360,11 @@ fn check_sandbox(config: &Config, unit: &DaemonUnit) -> Option<String> {
 
 fn check_binary_not_shared(config: &Config) -> Option<String> {
     let install = config.database.install();
-    // An update leaves `database.shared_path` unchanged.
-    let pid = proc::find_database(&install, host::port(config)?)
-        .filter(|pid| !proc::runs_shared(*pid, &install))?;
+    // Several nodes may have the shared path, which a bind mount gives even to a private copy.
+    let own = install.program().canonicalize().ok();
+    let pid = proc::find_database(&install, host::port(config)?).filter(|pid| {
+        config.database.shared_path.is_none() || proc::executable_path(*pid) == own
+    })?;
     let other = *proc::others_running_same_binary(pid).first()?;
     Some(format!(
         "the database shares {} with process {other}, so an update would change both. Run `aegis-updates adopt` for \
@@ -456,7 +460,7 @@ async fn check_process_manager(config: &Config, path: &Path) -> Option<String> {
             status.drift.or(status.problem)
         }
         Ok(None) => {
-            let unit = config.database.unit.as_deref().unwrap_or("NAME");
+            let unit = shell_quote(config.database.unit.as_deref().unwrap_or("NAME"));
             let (start, log) = match config.database.manager {
                 Some(Manager::Systemd) => {
                     ("systemctl start".to_owned(), "journalctl -u".to_owned())

@@ -80,6 +80,11 @@ impl DaemonUnit {
         systemctl(&["enable", "--now", &self.name()]).is_some()
     }
 
+    /// Returns whether the daemon has stopped.
+    pub fn stop(&self) -> bool {
+        systemctl(&["stop", &self.name()]).is_some()
+    }
+
     pub fn is_enabled(&self) -> bool {
         systemctl(&["is-enabled", &self.name()]).is_some()
     }
@@ -197,6 +202,7 @@ fn required_settings(config: &Config, instance: Option<&str>) -> Vec<String> {
     let accessed = || {
         written
             .iter()
+            .chain(&database.shared_path)
             .chain(&database.pm2_home)
             .chain(&database.ca_file)
             .chain(&database.credentials_file)

@@ -13,13 +13,16 @@ use aegis_updates_cli::output::term::note;
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_host::storage::files;
 use aegis_updates_server::config::Config;
-use aegis_updates_server::daemon::bootstrap;
+use aegis_updates_server::config::database::Adapter;
 use aegis_updates_server::daemon::doctor::is_daemon_running;
 use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
+use aegis_updates_server::daemon::{Identity, adopt, bootstrap};
 use tokio::time::{Instant, sleep};
 
-use super::text::REPEAT;
-use crate::daemon::command::{fail, fail_storage, report_bootstrap_error, ticket};
+use super::text::{NO_UNITS, REPEAT};
+use crate::daemon::command::{
+    fail, fail_storage, read_valid_config, report_bootstrap_error, ticket,
+};
 
 const ADMIN_TOKEN_PATH: &str = "/etc/aegis-updates/admin.token";
 /// How long each step waits for the daemons.
@@ -37,8 +40,10 @@ pub struct Daemon {
 
 /// Returns a client of the first member, or else of the daemon that will create the cluster. It
 /// ignores the operator's context, which can name another cluster.
-pub fn connect(daemons: &[Daemon]) -> Result<Client, Exit> {
-    let first = daemons.iter().min_by_key(|daemon| daemon.cluster.is_none());
+pub fn connect<'a>(daemons: impl IntoIterator<Item = &'a Daemon>) -> Result<Client, Exit> {
+    let first = daemons
+        .into_iter()
+        .min_by_key(|daemon| daemon.cluster.is_none());
     let socket = first.map(|daemon| daemon.config.node.control_socket.clone());
     let settings = Settings {
         endpoints: socket.map(Endpoint::ControlSocket).into_iter().collect(),
@@ -52,9 +57,29 @@ pub fn connect(daemons: &[Daemon]) -> Result<Client, Exit> {
     Client::new(settings).map_err(report)
 }
 
+/// Returns this host's members if none of `daemons` is one, as when their databases are stopped. New
+/// nodes join them, because a second cluster could take nodes down at the same time as the first.
+pub fn other_members(daemons: &[Daemon]) -> Result<Vec<Daemon>, Exit> {
+    let mut members = Vec::new();
+    if daemons.iter().all(|it| it.cluster.is_none()) {
+        for (path, config) in adopt::installed_configs() {
+            if config.database.adapter == Adapter::Aegis {
+                members.push(Daemon::load(&path)?);
+            }
+        }
+    }
+    members.retain(|it| it.cluster.is_some());
+    Ok(members)
+}
+
 /// Makes every daemon a running and armed member. Returns whether anything changed.
-pub async fn form(daemons: &[Daemon], client: &Client) -> Result<bool, Exit> {
-    let clusters = BTreeSet::from_iter(daemons.iter().filter_map(|it| it.cluster.as_deref()));
+pub async fn form(
+    daemons: &[Daemon],
+    other_members: &[Daemon],
+    client: &Client,
+) -> Result<bool, Exit> {
+    let all = || daemons.iter().chain(other_members);
+    let clusters = BTreeSet::from_iter(all().filter_map(|it| it.cluster.as_deref()));
     if clusters.len() > 1 {
         let clusters = Vec::from_iter(clusters).join(", ");
         let message = format!(
@@ -62,7 +87,7 @@ pub async fn form(daemons: &[Daemon], client: &Client) -> Result<bool, Exit> {
         );
         return Err(fail(Exit::Refused, message));
     }
-    let (members, others): (Vec<_>, Vec<_>) = daemons.iter().partition(|it| it.cluster.is_some());
+    let (members, others): (Vec<_>, Vec<_>) = all().partition(|it| it.cluster.is_some());
     let mut changed = !others.is_empty();
     // A join needs a quorum of the existing members.
     for member in &members {
@@ -91,6 +116,18 @@ pub async fn form(daemons: &[Daemon], client: &Client) -> Result<bool, Exit> {
 }
 
 impl Daemon {
+    pub fn load(path: &Path) -> Result<Self, Exit> {
+        let config = read_valid_config(path).ok_or(Exit::Configuration)?;
+        let identity = Identity::load(&config.node.data_dir, &config.node.name)
+            .map_err(|error| fail(Exit::Storage, error))?;
+        Ok(Self {
+            path: path.to_owned(),
+            config,
+            unit: DaemonUnit::for_config(path).ok_or_else(|| fail(Exit::Refused, NO_UNITS))?,
+            cluster: identity.map(|identity| identity.cluster),
+        })
+    }
+
     fn create_cluster(&self) -> Result<(), Exit> {
         let mut config = self.config.clone();
         config.cluster.url_allow = vec!["upload://".to_owned()];
@@ -133,7 +170,7 @@ impl Daemon {
                 Err(bootstrap::Error::Refused(Refusal::NameTaken { node })) => {
                     let message = format!(
                         "the cluster already has a member {node}. If an interrupted run left it, run \
-                         `aegis-updates cluster remove {node}`, and then `aegis-updates adopt --set-up` again"
+                         `aegis-updates cluster remove {node}`, and repeat this command"
                     );
                     return Err(fail(Exit::Refused, message));
                 }
@@ -143,7 +180,7 @@ impl Daemon {
     }
 
     /// Enables and starts the unit. Returns whether that was necessary.
-    fn start(&self) -> Result<bool, Exit> {
+    pub fn start(&self) -> Result<bool, Exit> {
         // A daemon that runs without the unit has another process manager.
         if is_daemon_running(&self.config) && (self.unit.is_enabled() || !self.unit.is_active()) {
             return Ok(false);
@@ -165,7 +202,7 @@ fn save_token(path: &Path, token: &str) -> Result<(), Exit> {
 }
 
 /// Waits until the cluster exists and has a leader. A new daemon responds before that.
-async fn wait_for_cluster(client: &Client) -> Result<Summary, Exit> {
+pub async fn wait_for_cluster(client: &Client) -> Result<Summary, Exit> {
     poll(client, |it| {
         !it.nodes.is_empty() && it.verdict != Verdict::NoQuorum
     })

@@ -5,6 +5,7 @@
 //! continues an interrupted run.
 
 mod cluster;
+mod private_copy;
 mod text;
 
 use std::collections::BTreeSet;
@@ -15,46 +16,53 @@ use aegis_updates_api::summary::Verdict;
 use aegis_updates_cli::commands::status;
 use aegis_updates_cli::output::term::{self, note};
 use aegis_updates_cli::{Exit, Globals, output};
-use aegis_updates_server::daemon::Identity;
-use aegis_updates_server::daemon::adopt::{self, AdoptOptions, GeneratedConfig};
+use aegis_updates_server::daemon::adopt::{self, AdoptOptions, Adoption, GeneratedConfig};
 use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
 use serde_json::json;
 
 use self::cluster::Daemon;
 use super::doctor::{self, Status};
-use super::host_setup::{refuse_overwrite, write_drop_in};
+use super::host_setup::{refuse_overwrite, web_page, write_drop_in};
 use super::login::{self, Mode};
-use super::{fail, fail_storage, read_valid_config};
+use super::{fail, fail_storage};
 
 const LOCK_PATH: &str = "/run/aegis-updates.set-up.lock";
 
 pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> {
     let _lock = lock().map_err(|message| fail(Exit::Refused, message))?;
-    let configs = adopt::adopt(options).map_err(|message| fail(Exit::Refused, message))?;
+    let Adoption {
+        configs, left_out, ..
+    } = adopt::adopt(options).map_err(|message| fail(Exit::Refused, message))?;
     refuse_overwrite(&configs)?;
-    let units = configs.iter().map(|it| DaemonUnit::for_config(&it.path));
-    let Some(units) = units.collect::<Option<Vec<_>>>() else {
+    if configs
+        .iter()
+        .any(|it| DaemonUnit::for_config(&it.path).is_none())
+    {
         return Err(fail(Exit::Refused, text::NO_UNITS));
-    };
+    }
     let nodes: Vec<_> = configs.iter().map(|config| &config.node).collect();
-    note!("{}", text::plan(&nodes));
+    note!("{}", text::plan(&nodes, &left_out));
     for line in configs.iter().flat_map(|config| &config.install_note) {
         note!("{line}");
     }
     aegis_updates_cli::ask(globals.yes, "Continue?").map_err(|failure| failure.report())?;
 
     let (mut daemons, mut changed) = (Vec::new(), false);
-    for (generated, unit) in configs.iter().zip(units) {
+    for generated in &configs {
+        changed |= private_copy::provide(generated).await?;
+    }
+    for generated in &configs {
         if !generated.is_adopted {
             generated.write().map_err(fail_storage)?;
             note!("Wrote {}.", generated.path.display());
         }
         changed |= login::set_up(generated, Mode::after_confirmation(globals)).await;
-        daemons.push(prepare(generated, unit).await?);
+        daemons.push(prepare(generated).await?);
     }
     check_new_nodes(&daemons).await?;
-    let client = cluster::connect(&daemons)?;
-    changed |= cluster::form(&daemons, &client).await?;
+    let others = cluster::other_members(&daemons)?;
+    let client = cluster::connect(daemons.iter().chain(&others))?;
+    changed |= cluster::form(&daemons, &others, &client).await?;
     let summary = cluster::wait_until_started(&client).await?;
 
     if !changed {
@@ -64,6 +72,9 @@ pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> 
         "\n{}\n",
         status::screen(&summary, false).join("\n").trim_end()
     ));
+    if let Some(daemon) = daemons.iter().min_by_key(|it| it.config.listen.api.port()) {
+        note!("The web page is at {}", web_page(&daemon.config));
+    }
     if matches!(
         summary.verdict,
         Verdict::Attention | Verdict::Starting | Verdict::NoQuorum
@@ -94,21 +105,14 @@ fn lock() -> Result<File, String> {
 }
 
 /// Creates the other files that a configured daemon needs for its first start.
-async fn prepare(generated: &GeneratedConfig, unit: DaemonUnit) -> Result<Daemon, Exit> {
-    let config = read_valid_config(&generated.path).ok_or(Exit::Configuration)?;
-    let identity = Identity::load(&config.node.data_dir, &config.node.name)
-        .map_err(|error| fail(Exit::Storage, error))?;
-    let copied = generated.node.copy_binary(&config).await;
+async fn prepare(generated: &GeneratedConfig) -> Result<Daemon, Exit> {
+    let daemon = Daemon::load(&generated.path)?;
+    let copied = generated.node.copy_binary(&daemon.config).await;
     copied.map_err(|message| fail(Exit::Storage, message))?;
-    if identity.is_none() {
+    if daemon.cluster.is_none() {
         write_drop_in(&generated.path)?;
     }
-    Ok(Daemon {
-        path: generated.path.clone(),
-        config,
-        unit,
-        cluster: identity.map(|identity| identity.cluster),
-    })
+    Ok(daemon)
 }
 
 /// Runs the checks of `doctor` for the nodes that are not members yet.

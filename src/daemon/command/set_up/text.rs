@@ -2,16 +2,15 @@
 
 use aegis_updates_host::process::detect::DetectedManager;
 use aegis_updates_server::daemon::adopt::DetectedNode;
-use serde_json::json;
 
-pub const REPEAT: &str = "Correct that, and run `aegis-updates adopt --set-up` again";
+pub const REPEAT: &str = "Correct that, and repeat the command";
 pub const NO_UNITS: &str = "`--set-up` needs systemd and the units aegis-updates.service and aegis-updates@.service. \
     Nothing was changed. Install the package or the tarball, or run `aegis-updates adopt` for the manual steps";
 pub const NOT_READY: &str =
     "the cluster is set up, but its status is not OK. Run `aegis-updates explain` for the cause";
 
 /// Lists the nodes and the steps.
-pub fn plan(nodes: &[&DetectedNode]) -> String {
+pub fn plan(nodes: &[&DetectedNode], left_out: &[u16]) -> String {
     let width = nodes.iter().map(|node| node.name.len()).fold(0, usize::max);
     let mut text = "Found on this host:\n".to_owned();
     for node in nodes {
@@ -25,22 +24,30 @@ pub fn plan(nodes: &[&DetectedNode]) -> String {
             None => "no --data-dir".to_owned(),
         };
         text += &format!(
-            "  {:width$}  port {}, {manager}, {data}\n",
-            node.name, node.port
+            "  {:width$}  port {}, user {}, {manager}, {data}\n",
+            node.name, node.port, node.user
         );
+    }
+    for port in left_out {
+        text += &format!(
+            "The database on port {port} is left out. To add it, run `aegis-updates adopt --set-up --port {port}`.\n"
+        );
+    }
+    if nodes.len() > 1 && left_out.is_empty() {
+        text += "To include only some of them, run this command with `--port PORT` for each.\n";
     }
     text += "\nThis command restarts no database, and skips what is already done. It will:\n\
         - write each node's configuration, and its database login if it needs one, to /etc/aegis-updates\n";
     if nodes.iter().any(|node| node.moves_to.is_some()) {
-        text += "- copy the shared binary to /opt/aegis-updates/NODE; a node moves to its copy in its first roll\n";
+        text += "- copy the shared binary to /opt/aegis-updates/NODE; a node moves to its copy in its next roll\n";
     }
     text + "- start a daemon for each node, now and at every boot\n\
         - form a cluster that accepts only uploaded releases, and arm its nodes\n"
 }
 
-/// Returns the change to the ecosystem file, and the command for the first roll.
+/// Returns the command for the first roll.
 pub fn next_steps(nodes: &[&DetectedNode], cluster_size: usize) -> String {
-    let mut text = ecosystem_change(nodes).unwrap_or_default();
+    let mut text = String::new();
     let names = |is_stored: bool| -> Vec<&str> {
         let selected = nodes.iter().filter(|it| it.data_dir.is_some() == is_stored);
         selected.map(|node| node.name.as_str()).collect()
@@ -66,26 +73,4 @@ pub fn next_steps(nodes: &[&DetectedNode], cluster_size: usize) -> String {
         )
     };
     format!("{text}To roll {purpose}, run:\n  aegis-updates roll VERSION --file FILE{flags}")
-}
-
-fn ecosystem_change(nodes: &[&DetectedNode]) -> Option<String> {
-    let lines = nodes.iter().filter_map(|node| {
-        let DetectedManager::Pm2 { name, .. } = &node.manager else {
-            return None;
-        };
-        let (name, script) = (
-            json!(name),
-            json!(node.moves_to.as_ref()?.to_string_lossy()),
-        );
-        Some(format!(
-            "  name: {name}, script: {script}, kill_timeout: 300000,\n"
-        ))
-    });
-    let lines: String = lines.collect();
-    (!lines.is_empty()).then(|| {
-        format!(
-            "If you have a PM2 ecosystem file, set these values in it now. Do not restart or reload the apps.\n{lines}\
-             warning: after a roll, the unedited file would start the old binary on newer data.\n\n"
-        )
-    })
 }

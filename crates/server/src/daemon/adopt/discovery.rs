@@ -3,6 +3,7 @@
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,6 +12,8 @@ use aegis_updates_host::process::launch::{Launch, argument};
 use aegis_updates_host::process::proc;
 
 use super::profile::{Profile, is_loopback};
+use crate::config::Config;
+use crate::config::database::Manager;
 
 /// The name of the database's binary, and its default port.
 const BINARY_NAME: &str = "aegis-server";
@@ -111,6 +114,13 @@ fn started_as(pid: u32) -> Option<PathBuf> {
     (path.canonicalize().ok()? == proc::executable_path(pid)?).then_some(path)
 }
 
+/// Returns whether the process is executing the file at `path`. Its own path for that file differs
+/// under a bind mount.
+pub(super) fn executes(pid: u32, path: &Path) -> bool {
+    let inode = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+    inode(path).is_some_and(|it| Some(it) == inode(format!("/proc/{pid}/exe").as_ref()))
+}
+
 impl RunningDatabase {
     /// Returns `None` if the process has exited or this user may not inspect it.
     pub fn read(pid: u32, port: Option<u16>) -> Option<Self> {
@@ -174,6 +184,44 @@ impl RunningDatabase {
     /// Returns whether `path` leads to the file that the database is executing.
     pub(crate) fn runs(&self, path: &Path) -> bool {
         path == self.binary || path.canonicalize().is_ok_and(|path| path == self.binary)
+    }
+
+    pub(super) fn user(&self) -> u32 {
+        self.launch.owner.as_ref().map_or(0, |owner| owner.user)
+    }
+
+    /// Returns the name of its user, or else the ID.
+    pub(super) fn user_name(&self) -> String {
+        let id = self.user().to_string();
+        match std::process::Command::new("id")
+            .args(["-nu", "--", &id])
+            .output()
+        {
+            Ok(output) if output.status.success() => {
+                String::from_utf8_lossy(&output.stdout).trim().to_owned()
+            }
+            _ => id,
+        }
+    }
+
+    /// Returns whether it has the configured service or user. Any process can have a node's port
+    /// and binary.
+    pub(super) fn is_started_as(&self, config: &Config) -> bool {
+        let configured = &config.database;
+        let service = configured.unit.as_deref().unwrap_or_default();
+        match (configured.manager.unwrap_or(Manager::Own), &self.manager) {
+            (Manager::Systemd, DetectedManager::Systemd { unit }) => {
+                unit.trim_end_matches(".service") == service.trim_end_matches(".service")
+            }
+            (Manager::Pm2, DetectedManager::Pm2 { name, home }) => {
+                name == service && configured.pm2_home.as_ref().is_none_or(|it| it == home)
+            }
+            (Manager::Systemd | Manager::Pm2, _) => false,
+            _ => {
+                let user = configured.user.as_deref().unwrap_or("0");
+                user == self.user().to_string() || user == self.user_name()
+            }
+        }
     }
 
     pub fn data_dir(&self) -> Option<PathBuf> {

@@ -3,13 +3,17 @@
 //!
 //! It does not start or stop anything. `discovery` inspects the processes, `profile` recognizes
 //! etcd and Valkey, `naming` names the nodes, `shared_binary` handles nodes that run the same file,
-//! and `credentials` stores the database login.
+//! and `credentials` stores the database login. `selection` and `claims` decide which processes to
+//! trust, and `ports` assigns the daemons' ports.
 
+mod claims;
 pub mod credentials;
 mod discovery;
 mod naming;
 mod node;
+mod ports;
 mod profile;
+mod selection;
 mod shared_binary;
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
@@ -25,21 +29,15 @@ use aegis_updates_host::storage::files;
 use aegis_updates_host::storage::files::io_context;
 use toml::{Table, Value};
 
-use self::discovery::{RunningDatabase, VersionLink, find_databases};
+use self::discovery::{RunningDatabase, VersionLink, executes, find_databases};
+pub use self::naming::{installed_configs, installed_paths};
 pub use self::node::DetectedNode;
+use self::ports::{LISTENERS, Ports};
+pub use self::shared_binary::write_binary_paths;
 use super::systemd_unit::instance_name;
+use crate::config::check::host_is_local;
 use crate::config::database::argument;
 use crate::config::{Config, load};
-
-/// The default port of each listener.
-const LISTENERS: [(&str, u16); 4] = [
-    ("api", 7460),
-    ("members", 7461),
-    ("probes", 7462),
-    ("agent_check", 7463),
-];
-/// The distance between the ports of two daemons on one host.
-const PORT_STEP: u16 = 10;
 
 /// The arguments of `adopt`.
 pub struct AdoptOptions {
@@ -68,39 +66,93 @@ pub struct GeneratedConfig {
     pub environment_login: Option<Credentials>,
 }
 
+/// What `adopt` found on this host.
+#[non_exhaustive]
+pub struct Adoption {
+    pub configs: Vec<GeneratedConfig>,
+    /// The ports of the databases that `--set-up` does not include.
+    pub left_out: Vec<u16>,
+}
+
+/// The addresses of a new daemon.
+struct Network {
+    port_offset: u16,
+    /// Whether other hosts need to reach the daemon.
+    is_exposed: bool,
+    /// Whether the database's peers know it by the host's address.
+    is_advertised: bool,
+}
+
 /// Detects the databases and generates their configurations. Blocking.
-pub fn adopt(options: &AdoptOptions) -> Result<Vec<GeneratedConfig>, String> {
-    let databases = find_databases(options.port)?;
+pub fn adopt(options: &AdoptOptions) -> Result<Adoption, String> {
+    let installed = installed_configs();
+    let (databases, left_out) = match options.set_up {
+        true => selection::select(options.port, &installed)?,
+        false => (find_databases(options.port)?, Vec::new()),
+    };
     databases.iter().try_for_each(check_supported)?;
     if options.set_up {
         databases.iter().try_for_each(node::check_single_host)?;
         databases.iter().try_for_each(node::check_joined_peers)?;
+        shared_binary::check_not_private(&databases, &installed)?;
     }
-    let names = naming::assign(&databases, options)?;
+    // A cluster of one host stays on loopback, unless a database or a member is bound to its address.
+    let is_bound = |it: &RunningDatabase| it.is_exposed && it.host.is_some();
+    let is_exposed = !options.set_up
+        || databases.iter().any(is_bound)
+        || installed
+            .iter()
+            .any(|(_, it)| !it.listen.members.ip().is_loopback());
+    let is_advertised = is_exposed
+        || databases.iter().any(|it| {
+            let peers = argument(&it.launch.arguments, &["--peers"]).unwrap_or_default();
+            peers
+                .split_terminator(',')
+                .any(|peer| !host_is_local(peer.trim()))
+        });
+    let mut ports = Ports::of(&installed);
+    let names = naming::assign(&databases, options, &installed)?;
     let configs = databases.iter().zip(names).map(|(database, (name, path))| {
         let existing = load::load(&path, []).ok().filter(|config| {
             describes(config, database)
                 && (options.name.is_none() || config.node.name.as_str() == name)
         });
         let moves_to = match existing.as_ref().map(|config| &config.database) {
-            Some(existing) if existing.shared_path.is_some() => {
-                Some(existing.install_path.clone()).filter(|path| !database.runs(path))
-            }
-            _ => shared_binary::own_path(database, &name, options.set_up, existing.is_some())?,
+            Some(existing) if existing.shared_path.is_some() => Some(existing.install_path.clone())
+                .filter(|path| !database.runs(path) && !executes(database.pid, path)),
+            _ => shared_binary::own_path(
+                database,
+                &name,
+                options.set_up,
+                existing.as_ref(),
+                &installed,
+            )?,
         };
         let detected = DetectedNode {
             name,
             pid: database.pid,
             port: database.port,
+            user: database.user_name(),
             binary: database.binary.clone(),
             manager: database.manager.clone(),
             data_dir: database.data_dir(),
             is_single_host: node::check_single_host(database).is_ok(),
             moves_to,
         };
-        generate(database, detected, path, existing.is_some())
+        let port_offset = match instance_name(&path).filter(|_| existing.is_none()) {
+            Some(_) if options.set_up => ports.reserve(0),
+            Some(_) => ports.reserve(position(database)),
+            None => 0,
+        };
+        let network = Network {
+            port_offset,
+            is_exposed,
+            is_advertised,
+        };
+        generate(database, detected, path, existing.is_some(), &network)
     });
-    configs.collect()
+    let configs = configs.collect::<Result<_, String>>()?;
+    Ok(Adoption { configs, left_out })
 }
 
 /// Returns whether the configuration has the database's port and binary.
@@ -116,6 +168,9 @@ fn describes(config: &Config, database: &RunningDatabase) -> bool {
 /// Fails unless a working configuration can be generated for the database.
 fn check_supported(database: &RunningDatabase) -> Result<(), String> {
     let (binary, port) = (database.binary.display(), database.port);
+    claims::check(database).map_err(|why| {
+        format!("cannot adopt the process on port {port}: {why}. Nothing was changed. To select another database, add --port")
+    })?;
     if let Some(mode) = database
         .profile
         .as_ref()
@@ -155,6 +210,7 @@ fn generate(
     detected: DetectedNode,
     path: PathBuf,
     is_adopted: bool,
+    network: &Network,
 ) -> Result<GeneratedConfig, String> {
     let mut summary = database.describe();
     let node_id = argument(&database.launch.arguments, &["--node-id"]);
@@ -174,7 +230,7 @@ fn generate(
     let (mut listen, mut database_table) = (Table::new(), Table::new());
     // One of several daemons on this host needs its own directories and ports.
     let instance = instance_name(&path);
-    let port_offset = instance.as_ref().map_or(0, |_| port_offset(database));
+    let port_offset = network.port_offset;
     if let Some(instance) = &instance {
         set_string(
             &mut node,
@@ -205,11 +261,14 @@ fn generate(
         .and_then(|host| host.trim_matches(['[', ']']).parse().ok());
     if let Some(ip) = listen_ip
         .or_else(|| outbound_address(&database.launch))
-        .filter(|_| database.is_exposed)
+        .filter(|_| database.is_exposed && network.is_advertised)
     {
         // `members` is for other daemons, and the other two are for the load balancer's health
         // checks.
-        for (key, port) in LISTENERS.into_iter().filter(|(key, _)| *key != "api") {
+        for (key, port) in LISTENERS
+            .into_iter()
+            .filter(|(key, _)| network.is_exposed && *key != "api")
+        {
             set_string(&mut listen, key, SocketAddr::new(ip, port + port_offset));
         }
         if database.host.is_none() {
@@ -238,10 +297,7 @@ fn generate(
             profile.choose_probes(&url(host), &mut summary)?,
         );
         // Probe commands run as this user, under any process manager.
-        if let Some(owner) = &database.launch.owner {
-            let user = user_name(owner.user).unwrap_or(owner.user.to_string());
-            set_string(&mut database_table, "user", user);
-        }
+        set_string(&mut database_table, "user", &detected.user);
     } else if data_dir.is_none() {
         summary.push("warning: it has no --data-dir, so any restart loses all its data. A roll that would lose any needs `--accept-loss`.".to_owned());
     }
@@ -277,12 +333,12 @@ fn generate(
     })
 }
 
-/// Returns how far this database's daemon is from the default ports, by the database's position
-/// among those on this host.
-fn port_offset(database: &RunningDatabase) -> u16 {
+/// Returns the database's position among those on this host.
+fn position(database: &RunningDatabase) -> usize {
     let all = find_databases(None).unwrap_or_default();
-    let lower = all.iter().filter(|other| other.port < database.port);
-    lower.map(|_| PORT_STEP).sum()
+    all.iter()
+        .filter(|other| other.port < database.port)
+        .count()
 }
 
 /// Sets the path that an update replaces. Returns a note for the user if a link is involved.
@@ -371,13 +427,8 @@ fn configure_manager(
                 Value::Array(argument_values.collect()),
             );
             set_string(database_table, "working_dir", launch.working_dir.display());
-            let owner = launch.owner.as_ref().map(|owner| owner.user);
-            if let Some(user) = owner.filter(|user| *user != 0) {
-                set_string(
-                    database_table,
-                    "user",
-                    user_name(user).unwrap_or(user.to_string()),
-                );
+            if database.user() != 0 {
+                set_string(database_table, "user", database.user_name());
             }
             // Write each variable as `NAME="value"`, escaped as in a double-quoted shell string.
             let lines = launch.database_variables().map(|(name, value)| {
@@ -415,14 +466,6 @@ impl GeneratedConfig {
 /// Sets `key` to `value` as a TOML string.
 fn set_string(table: &mut Table, key: &str, value: impl std::fmt::Display) {
     table.insert(key.to_owned(), Value::String(value.to_string()));
-}
-
-fn user_name(user: u32) -> Option<String> {
-    let output = std::process::Command::new("id")
-        .args(["-nu", "--", &user.to_string()])
-        .output();
-    let output = output.ok().filter(|output| output.status.success())?;
-    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// Returns the local address that routes to the database's peers, or else to the internet. Peers

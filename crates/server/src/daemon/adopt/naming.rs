@@ -10,10 +10,14 @@ use super::discovery::RunningDatabase;
 use crate::config::{Config, DEFAULT_PATH, load};
 use crate::daemon::host;
 
+/// The valid configurations in the default directory, with their paths.
+pub(super) type Installed = [(PathBuf, Config)];
+
 /// Returns a name and a path for each database, in the same order.
 pub(super) fn assign(
     databases: &[RunningDatabase],
     options: &AdoptOptions,
+    installed: &Installed,
 ) -> Result<Vec<(String, PathBuf)>, String> {
     let has_defaults = options.name.is_none() && options.config == Path::new(DEFAULT_PATH);
     let ports: Vec<u16> = databases.iter().map(|database| database.port).collect();
@@ -27,7 +31,18 @@ pub(super) fn assign(
         .iter()
         .map(|database| own_name(&database.launch.arguments))
         .collect();
-    let installed = installed_configs();
+    // With `--set-up --port`, further nodes usually follow.
+    let has_instances = installed.iter().any(|(path, _)| *path != options.config);
+    let is_alone =
+        databases.len() == 1 && !(options.set_up && (has_instances || options.port.is_some()));
+    let is_taken = |name: &String| {
+        installed.iter().any(|(path, config)| {
+            let is_running = host::port(config).is_some_and(|port| ports.contains(&port));
+            // The default configuration owns `database.env` and `database.credentials`.
+            is_running && config.node.name.as_str() == name
+                || *path == options.config && name == "database"
+        })
+    };
     let assigned = ports.iter().zip(&own_names).map(|(port, own_name)| {
         // An adopted database keeps its file, whichever of the others are running.
         let existing = installed
@@ -36,7 +51,7 @@ pub(super) fn assign(
         if let Some((path, config)) = existing.filter(|_| has_defaults && is_unique(port, &ports)) {
             return (config.node.name.to_string(), path.clone());
         }
-        if databases.len() == 1 {
+        if is_alone {
             let name = options.name.as_ref().or(own_name.as_ref());
             return (
                 node_name(name.unwrap_or(&host_name)),
@@ -48,21 +63,33 @@ pub(super) fn assign(
         let name = own_name
             .clone()
             .filter(|name| is_unique(own_name, &own_names) && path(name) != options.config)
+            .filter(|name| !is_taken(name))
             .unwrap_or_else(|| node_name(&format!("{host_name}-{port}")));
         (name.clone(), path(&name))
     });
-    Ok(assigned.collect())
+    let assigned: Vec<_> = assigned.collect();
+    match assigned.iter().find(|it| !is_unique(*it, &assigned)) {
+        Some((name, _)) => Err(format!(
+            "two databases would be named {name}. Nothing was changed. Select one with --port"
+        )),
+        None => Ok(assigned),
+    }
 }
 
-/// Returns the valid configurations in the default directory, sorted by path.
-pub(super) fn installed_configs() -> Vec<(PathBuf, Config)> {
+/// Returns the paths of the configurations in the default directory, sorted.
+pub fn installed_paths() -> Vec<PathBuf> {
     let default = Path::new(DEFAULT_PATH);
     let entries = files::parent(default).read_dir().into_iter().flatten();
     let mut paths: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
     paths.retain(|path| path.extension() == default.extension());
     paths.sort();
+    paths
+}
+
+/// Returns the valid configurations in the default directory, sorted by path.
+pub fn installed_configs() -> Vec<(PathBuf, Config)> {
     let read = |path: PathBuf| load::load(&path, []).ok().map(|config| (path, config));
-    paths.into_iter().filter_map(read).collect()
+    installed_paths().into_iter().filter_map(read).collect()
 }
 
 fn is_unique<T: PartialEq>(item: &T, all: &[T]) -> bool {

@@ -12,7 +12,7 @@ use aegis_updates_host::process::{proc, relocation};
 use aegis_updates_host::storage::files;
 use serde::Deserialize;
 
-use super::discovery::{RunningDatabase, bound_ip};
+use super::discovery::{RunningDatabase, bound_ip, executes};
 use crate::config::Config;
 
 /// Aegis stalls for seconds while it saves its data.
@@ -24,6 +24,7 @@ pub struct DetectedNode {
     pub name: String,
     pub pid: u32,
     pub port: u16,
+    pub user: String,
     /// The file that it is executing.
     pub binary: PathBuf,
     pub manager: DetectedManager,
@@ -39,7 +40,7 @@ impl DetectedNode {
     pub async fn copy_binary(&self, config: &Config) -> Result<(), String> {
         let path = &config.database.install_path;
         let is_own = path.canonicalize().is_ok_and(|path| path == self.binary);
-        if config.database.shared_path.is_none() || is_own {
+        if config.database.shared_path.is_none() || is_own || executes(self.pid, path) {
             return Ok(());
         }
         // The copy from an interrupted run can be of a binary that was replaced since.
@@ -77,8 +78,8 @@ pub(super) fn check_joined_peers(database: &RunningDatabase) -> Result<(), Strin
     let response = response.map_err(|error| error.to_string());
     let peers = response.and_then(|it| parse_peers(&it)).map_err(|why| {
         format!(
-            "failed to read the peers of the database on port {port}: {why}. Nothing was changed. Run \
-             `aegis-updates adopt --set-up` again once the database responds"
+            "failed to read the peers of the database on port {port}: {why}. Nothing was changed. Repeat \
+             the command once the database responds"
         )
     })?;
     let configured = argument(&database.launch.arguments, &["--peers"]).unwrap_or_default();

@@ -3,15 +3,20 @@
 //! An update replaces one node's binary at a time. If several nodes ran the same file, the others
 //! would switch to an untested release at their next crash, and a rollback of one would undo all.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_host::process::detect::DetectedManager;
 use aegis_updates_host::process::systemd::{drop_in_command, shell_quote};
 use aegis_updates_host::process::{pm2_shell_command, proc, relocation};
-use aegis_updates_host::storage::files;
+use aegis_updates_host::storage::files::{self, io_context};
+use aegis_updates_host::storage::guarded;
+use toml_edit::{DocumentMut, value};
 
-use super::discovery::RunningDatabase;
-use super::{naming, node};
+use super::discovery::{RunningDatabase, executes};
+use super::naming::Installed;
+use super::{claims, describes, node};
+use crate::config::Config;
 
 /// Holds a directory for each node. The shared binary's own directory is unsuitable, because it is
 /// often Cargo's `target`, which `cargo clean` deletes.
@@ -23,33 +28,33 @@ pub fn own_path(
     database: &RunningDatabase,
     name: &str,
     set_up: bool,
-    is_adopted: bool,
+    existing: Option<&Config>,
+    installed: &Installed,
 ) -> Result<Option<PathBuf>, String> {
     let others = proc::others_running_same_binary(database.pid).into_iter();
     let others: Vec<_> = others
         .filter_map(|pid| RunningDatabase::read(pid, None))
+        .filter(|other| claims::check(other).is_ok())
         .collect();
     // A node that is stopped, or has moved, can still be started from the shared path.
-    let was_shared = naming::installed_configs()
-        .into_iter()
-        .filter_map(|(_, config)| config.database.shared_path)
-        .any(|path| database.runs(&path));
-    if others.is_empty() && !was_shared {
+    let mut shared_paths = installed
+        .iter()
+        .flat_map(|(_, it)| &it.database.shared_path);
+    let own = Path::new(COPIES)
+        .join(name)
+        .join(database.binary.file_name().unwrap_or_default());
+    // A unit's bind mount can outlast the configuration.
+    let is_bound = executes(database.pid, &own) && !database.runs(&own);
+    if others.is_empty() && !is_bound && !shared_paths.any(|path| database.runs(path)) {
         return Ok(None);
     }
     let mut nodes: Vec<&RunningDatabase> = others.iter().chain([database]).collect();
     nodes.sort_by_key(|node| node.port);
-    let is_eligible = !is_adopted && nodes.iter().all(|it| node::check_single_host(it).is_ok());
-    let check_movable = || {
-        nodes
-            .iter()
-            .try_for_each(|node| relocation::check_movable(node.pid))
-    };
-    let advice = match is_eligible.then(check_movable) {
-        Some(Ok(())) if set_up => {
-            let file_name = database.binary.file_name().unwrap_or_default();
-            return Ok(Some(Path::new(COPIES).join(name).join(file_name)));
-        }
+    let is_eligible = node::check_single_host(database).is_ok()
+        && existing
+            .is_none_or(|it| it.database.release_link.is_none() && database.is_started_as(it));
+    let advice = match is_eligible.then(|| relocation::check_movable(database.pid)) {
+        Some(Ok(())) if set_up => return Ok(Some(own)),
         Some(Ok(())) => "Run `aegis-updates adopt --set-up`. It restarts nothing, and each node moves to its own \
                          copy during its first roll, which protects its data.\n\n".to_owned(),
         Some(Err(why)) => format!("`--set-up` cannot separate them: {why}.\n\n"),
@@ -70,6 +75,62 @@ pub fn own_path(
         database.binary.display(),
         steps.join("\n\n")
     ))
+}
+
+/// Fails if a new node runs a file that another node's updates would still replace after the set-up.
+pub(super) fn check_not_private(
+    databases: &[RunningDatabase],
+    installed: &Installed,
+) -> Result<(), String> {
+    let is_new = |it: &&RunningDatabase| !installed.iter().any(|(_, config)| describes(config, it));
+    for (path, owner) in installed {
+        let (name, binary) = (&owner.node.name, &owner.database.install_path);
+        let Some(new) = databases.iter().filter(is_new).find(|it| it.runs(binary)) else {
+            continue;
+        };
+        let remedy = match &owner.database.shared_path {
+            Some(shared) => format!(
+                "Start the database from {} or from a copy",
+                shared.display()
+            ),
+            None if databases.iter().any(|it| describes(owner, it)) => continue,
+            None => format!("Start {name}, so that both can get a copy"),
+        };
+        return Err(format!(
+            "the database on port {} runs {}, which an update of {name} replaces. Nothing was changed. {remedy}. \
+             If it is {name} itself, correct database.address in {}",
+            new.port,
+            binary.display(),
+            path.display()
+        ));
+    }
+    Ok(())
+}
+
+/// Writes the paths of `config`'s binaries to its file, and keeps the rest as it is written. Blocking.
+pub fn write_binary_paths(path: &Path, config: &Config) -> Result<(), files::Error> {
+    let edit = || {
+        // The parser's error quotes the file, which can contain secrets.
+        let invalid = |_| std::io::Error::from(std::io::ErrorKind::InvalidData);
+        let mut document: DocumentMut = files::read_text(path)?.parse().map_err(invalid)?;
+        let database = &config.database;
+        document["database"]["install_path"] = value(database.install_path.display().to_string());
+        for (key, path) in [
+            ("shared_path", &database.shared_path),
+            ("working_dir", &database.working_dir),
+        ] {
+            if let Some(path) = path {
+                document["database"][key] = value(path.display().to_string());
+            }
+        }
+        Ok((
+            guarded::target(path)?,
+            document.to_string(),
+            path.metadata()?.mode(),
+        ))
+    };
+    let (file, text, mode) = edit().map_err(io_context("edit", path))?;
+    files::write_durably(file.path(), text.as_bytes(), mode & 0o777)
 }
 
 /// Returns a comment and the commands that move one database to its own copy of the binary.
@@ -114,7 +175,7 @@ fn instructions(database: &RunningDatabase) -> String {
             lines.push(drop_in_command(unit, "binary", &settings));
             lines.push(format!("systemctl restart {unit}"));
         }
-        DetectedManager::Pm2 { name, home } if !name.contains(char::is_control) => {
+        DetectedManager::Pm2 { name, home } => {
             let (name, pm2) = (shell_quote(name), pm2_shell_command(home));
             lines.push(format!("# In your ecosystem file, set `script` of {name} to {copy} and `kill_timeout` to 300000"));
             lines.push("# Replace ECOSYSTEM_FILE with the path of that file".to_owned());
