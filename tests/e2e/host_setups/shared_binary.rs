@@ -7,7 +7,7 @@ use super::host::Host;
 const TWO_NODES: &str = r#"SHARED=/opt/aegis/aegis-server; chown -R aegis: /opt/aegis
     node() { unit $1 User=aegis Restart=always "ExecStart=$SHARED --port $2 --data-dir /var/lib/aegis/$1 --node-id $1"; within 20 serves healthy $2; }
     holds() { cmp $SHARED /releases/$1; }
-    follow_advice() { eval "$(status_has "$1" | grep -o 'cp -p [^`]*')"; within 20 status_has ^OK; }
+    follow_advice() { eval "$(status_has "$1" | grep -o 'install -T [^`]*')"; within 20 status_has ^OK; }
     node a 9090; node b 9091; aegis-updates --yes adopt --set-up > /dev/null"#;
 
 fn run(script: &str) {

@@ -27,7 +27,7 @@ fn stop_may_outlast_the_units_timeout() {
 #[ignore = "needs the package and root: cargo xtask lab setups"]
 fn start_lock_fails_no_start_of_a_unit_that_cannot_be_stopped() {
     Host::boot().run(&format!(
-        r#"{ALERT}; {WRAPPER}
+        r#"{ALERT}; {WRAPPER}; echo one | install -D /dev/stdin /var/lib/aegis/documents/items
         unit aegis Restart=always RestartSec=1ms KillMode=process ExecStart=/opt/aegis/run.sh '[Unit]' OnFailure=alert.service
         form; roll 1.1.0; serves 1.1.0; [ ! -e alert ]
         journalctl -u aegis | grep ConditionFileIsExecutable; within 10 has_no_drop_in"#

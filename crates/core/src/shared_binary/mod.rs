@@ -7,6 +7,8 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::base::digest::Digest;
@@ -22,8 +24,11 @@ pub struct History {
     pub settled: Option<Binary>,
     /// The file's content when it was last equal to a node's binary. Any other is the operator's.
     pub followed: Option<Binary>,
-    /// The file's content when a database that is not a node was last seen running it.
-    pub run_by_other: Option<Digest>,
+    /// Every content that `followed` has had.
+    pub held: BTreeSet<Digest>,
+    /// The file's content when a database that is not a node last used it. The file does not go
+    /// below that version.
+    pub run_by_other: Option<Binary>,
 }
 
 /// What a daemon reports to the others that share the file.
@@ -31,6 +36,8 @@ pub struct History {
 #[non_exhaustive]
 pub struct Sharer {
     pub history: History,
+    /// The running binary, which can be ahead of the history.
+    pub running: Option<Digest>,
     /// The target of the update or rollback that the node is in.
     pub updating_to: Option<Digest>,
     /// The node's saved configuration is known to name its private copy.
@@ -66,9 +73,17 @@ pub enum Obstacle {
 
 impl History {
     /// Records that the file holds a binary that a node runs, if it does.
-    pub fn follow(&mut self, file: Digest, sharers: &Sharers) {
-        if let Some(binary) = known_content(file, sharers) {
-            self.followed = Some(binary.clone());
+    pub fn follow(&mut self, file: Digest, is_run_by_other: bool, sharers: &Sharers) {
+        let Some(binary) = known_content(file, sharers) else {
+            return;
+        };
+        self.followed = Some(binary.clone());
+        self.held.insert(file);
+        // Only an operator can have lowered the file.
+        self.run_by_other
+            .take_if(|floor| is_below(&binary.version, &floor.version));
+        if is_run_by_other {
+            self.run_by_other = Some(binary.clone());
         }
     }
 }
@@ -106,11 +121,14 @@ pub fn decide(
     let unresponsive = sharers.iter().find(|(_, sharer)| sharer.is_none());
     if is_below(&wanted.version, &current.version) {
         // A node whose binary is unknown or changing may need the newer one.
-        let is_unsettled = |it: &Sharer| it.updating_to.is_some() || it.history.settled.is_none();
+        let is_unsettled = |it: &Sharer| {
+            it.updating_to.is_some() || it.history.settled.is_none() || it.running == Some(file)
+        };
         if unresponsive.is_some() || responding(sharers).any(is_unsettled) {
             return Decision::Keep;
         }
-        if responding(sharers).any(|it| it.history.run_by_other == Some(file)) {
+        let mut floors = responding(sharers).flat_map(|it| &it.history.run_by_other);
+        if floors.any(|floor| is_below(&wanted.version, &floor.version)) {
             return report(Obstacle::RunByOther);
         }
     }

@@ -14,8 +14,9 @@ fn sharer(runs: u8, followed: u8) -> Sharer {
         history: History {
             settled: Some(binary(runs)),
             followed: Some(binary(followed)),
-            run_by_other: None,
+            ..History::default()
         },
+        running: None,
         updating_to: None,
         has_moved: true,
     }
@@ -36,7 +37,7 @@ fn decision_table() {
         Some(sharer)
     };
     let idle = || other(|_| {});
-    let saw_other = || other(|it| it.history.run_by_other = Some(binary(3).digest));
+    let saw_other = || other(|it| it.history.run_by_other = Some(binary(3)));
     let b = Unresponsive("b".parse().unwrap());
     for (file, first, second, expected) in [
         (2, sharer(2, 2), None, Keep),
@@ -57,6 +58,14 @@ fn decision_table() {
         (3, sharer(2, 3), other(|it| it.history.settled = None), Keep),
         (3, sharer(2, 3), saw_other(), Report(binary(2), RunByOther)),
         (3, sharer(4, 3), saw_other(), Replace(binary(4))),
+        (4, sharer(3, 4), saw_other(), Replace(binary(3))),
+        (4, sharer(2, 4), saw_other(), Report(binary(2), RunByOther)),
+        (
+            3,
+            sharer(2, 3),
+            other(|it| it.running = Some(binary(3).digest)),
+            Keep,
+        ),
     ] {
         let sharers = named([Some(first), second]);
         let decision = decide(binary(file).digest, &sharers, |it| it == binary(6).digest);
@@ -81,7 +90,7 @@ impl Machine {
         for index in (0..2).filter(|index| self.responds[*index]) {
             self.nodes[index]
                 .history
-                .follow(binary(self.file).digest, &sharers);
+                .follow(binary(self.file).digest, false, &sharers);
         }
         if let Decision::Replace(next) = decide(binary(self.file).digest, &sharers, |_| false) {
             let next = (1..=3).find(|minor| binary(*minor) == next).unwrap();

@@ -88,6 +88,13 @@ impl Executor {
             || has_permit && protector.has_whole_copy(binary).await
     }
 
+    pub(super) async fn has_whole_copy(&self, binary: Digest) -> bool {
+        match &self.protector {
+            Some(protector) => protector.has_whole_copy(binary).await,
+            None => false,
+        }
+    }
+
     /// Removes the installed binary's execute permission, until the next start restores it.
     async fn lock_start(&self) -> Result<(), Failure> {
         let install = self.paths.install.clone();

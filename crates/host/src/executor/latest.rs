@@ -58,6 +58,10 @@ impl Latest {
         })
     }
 
+    pub fn running_digest(&self) -> Option<Digest> {
+        self.probe.as_ref()?.database.digest
+    }
+
     pub fn installed(&self) -> Option<Digest> {
         self.probe.as_ref()?.database.installed
     }

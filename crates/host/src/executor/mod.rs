@@ -219,6 +219,10 @@ impl Executor {
                 if let Some(backup) = restore {
                     self.check_can_restore(backup).await?;
                 }
+                // Any other rollback can fall back on the start lock, so nothing may block it.
+                if restore.is_some() || self.has_whole_copy(*digest).await {
+                    self.check_service().await?;
+                }
                 self.stage_rollback(digest).await
             }
             Effect::Drain { hooks, timeout } => {

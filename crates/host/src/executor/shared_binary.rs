@@ -13,8 +13,8 @@ use aegis_updates_core::shared_binary::{Decision, History, Sharer, decide, highe
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use super::Executor;
 use super::latest::Latest;
+use super::{Executor, HostPaths};
 use crate::helper::Job;
 use crate::process::{ProcessIdentity, RunningProcess, ServiceNeeds, proc, relocation};
 use crate::shared_binary::problem::{Cause, Problem};
@@ -73,12 +73,27 @@ impl Survey {
         Some((binary, self.members.get(index)?))
     }
 
+    /// Finds a verified copy of a binary. A backup can be of a private copy that the database's user
+    /// has changed, so it counts only if the shared file has held it.
+    fn stored(&self, digest: Digest, paths: &HostPaths) -> Option<PathBuf> {
+        let mut sharers = self.sharers.iter().flat_map(|(_, it)| it);
+        let was_held = sharers.any(|it| it.history.held.contains(&digest));
+        let directories = [&paths.artifacts]
+            .into_iter()
+            .chain(was_held.then_some(&paths.backups));
+        directories
+            .map(|it| it.join(digest.to_string()))
+            .find(|path| path.exists())
+    }
+
     /// A plan may still correct the file, so nothing is reported during an update.
-    fn problem(&self, cause: Cause) -> Option<Problem> {
+    fn problem(&self, cause: Cause, paths: &HostPaths) -> Option<Problem> {
         let (binary, node) = self.highest().filter(|_| self.targets().next().is_none())?;
         Some(Problem::Differs {
             version: binary.version.clone(),
-            source: node.install_path.clone(),
+            source: self
+                .stored(binary.digest, paths)
+                .unwrap_or(node.install_path.clone()),
             cause,
         })
     }
@@ -111,7 +126,7 @@ impl Executor {
             follower.problem.send_replace(None);
             return Ok(false);
         };
-        let refreshed = self.refresh_copy().await;
+        let refreshed = self.refresh_copy(&state.own.history).await;
         let decision = decide(survey.file, &survey.sharers, |it| {
             self.link.is_quarantined(it)
         });
@@ -135,7 +150,7 @@ impl Executor {
                 && result.is_ok()
             {
                 result = self
-                    .replace_shared(&follower.path, survey.file, binary.digest)
+                    .replace_shared(&follower.path, &survey, binary.digest)
                     .await;
             }
             state.failure = result.err().map(|cause| (Instant::now(), cause));
@@ -147,7 +162,7 @@ impl Executor {
         let problem = refreshed.clone().ok().flatten();
         follower
             .problem
-            .send_replace(problem.or_else(|| survey.problem(cause?)));
+            .send_replace(problem.or_else(|| survey.problem(cause?, &self.paths)));
         refreshed.map(|_| is_due && state.failure.is_none())
     }
 
@@ -169,6 +184,7 @@ impl Executor {
             state.stored = Some(History::default());
         }
         let mut own = state.own.clone();
+        own.running = latest.running_digest();
         own.updating_to = latest.updating_to();
         if let Some(digest) = latest.settled(boot_clock::now_ms()) {
             let version = latest.running().map(|it| it.version);
@@ -184,10 +200,12 @@ impl Executor {
             let mut members = neighbors();
             let digest_of = |pid| digests.hash_file(&proc::open_executable(pid).ok()?).ok();
             let mut servers = servers(&path, &members).into_iter();
-            if servers.any(|it| it.node.is_none() && digest_of(it.pid) == Some(file)) {
-                own.history.run_by_other = Some(file);
-            }
-            own.history.run_by_other.take_if(|digest| *digest != file);
+            // A node that has left may be stopped, and start from the file next.
+            let has_left_on_file = |it: &Neighbor| {
+                !it.is_member && digests.hash_path(&it.install_path).ok() == Some(file)
+            };
+            let is_run_by_other = members.iter().any(has_left_on_file)
+                || servers.any(|it| it.node.is_none() && digest_of(it.pid) == Some(file));
             members.retain(|it| it.is_member);
             for member in members.iter().filter(|it| it.name == node) {
                 member.publish(own.clone())?;
@@ -196,7 +214,7 @@ impl Executor {
                 .iter()
                 .map(|it| (it.name.clone(), it.report()))
                 .collect();
-            own.history.follow(file, &sharers);
+            own.history.follow(file, is_run_by_other, &sharers);
             if stored.as_ref() != Some(&own.history) {
                 json_file::write(&history_path, &own.history)?;
             }
@@ -239,14 +257,17 @@ impl Executor {
 
     /// Copies the running binary to the install path if it was started from the shared file. A
     /// reboot could otherwise start the private copy on data that a newer binary has served.
-    async fn refresh_copy(&self) -> Result<Option<Problem>, Unknown> {
+    async fn refresh_copy(&self, history: &History) -> Result<Option<Problem>, Unknown> {
         let Ok(_files) = self.prepared_binary.try_lock() else {
             return Ok(None);
         };
         let latest = self.latest.borrow().clone();
+        // The database changes its files before it reports a version.
+        let loading = history.followed.clone();
         let running = latest
             .running()
-            .filter(|it| latest.installed() != Some(it.digest));
+            .or(loading.filter(|it| latest.running_digest() == Some(it.digest)));
+        let running = running.filter(|it| latest.installed() != Some(it.digest));
         let Some(running) = running.filter(|_| latest.is_idle()) else {
             return Ok(None);
         };
@@ -274,37 +295,34 @@ impl Executor {
 
     async fn move_for_shared(&self, latest: &Latest) -> Result<(), Cause> {
         let _lock = self.service_lock.lock().await;
-        let Some(change) = self.unsaved_move(&self.needs().await?).await else {
+        let needs = self.needs().await.map_err(Cause::NotMoved)?;
+        let Some(change) = self.unsaved_move(&needs).await else {
             return Ok(());
         };
         // The move must not change which binary starts. A stopped node would start the shared one.
         let (install, digests) = (self.paths.install.clone(), self.digests.clone());
-        let current = match latest.running() {
-            Some(running) => Some(running.digest),
+        let current = match latest.running_digest() {
+            Some(running) => Some(running),
             None => run_blocking(move || digests.hash_path(install.shared()?).ok()).await,
         };
         if latest.updating_to().is_none() && current != self.installed().await.ok().flatten() {
             return Err(Cause::StaleCopy);
         }
-        Ok(self.change_service(change).await?)
+        self.change_service(change).await.map_err(Cause::NotMoved)
     }
 
     async fn replace_shared(
         &self,
         path: &Path,
-        current: Digest,
+        survey: &Survey,
         target: Digest,
     ) -> Result<(), Cause> {
-        let stored = [&self.paths.artifacts, &self.paths.backups];
-        let mut stored = stored.iter().map(|it| it.join(target.to_string()));
-        let source = stored.find(|path| path.exists()).ok_or(Cause::NoRelease)?;
-        let path = path.into();
         let job = Job::ReplaceShared(Replacement {
-            path,
-            current,
-            source,
+            path: path.into(),
+            current: survey.file,
+            source: survey.stored(target, &self.paths).ok_or(Cause::NoRelease)?,
             target,
         });
-        Ok(self.run_job(job).await?)
+        self.run_job(job).await.map_err(Cause::NotReplaced)
     }
 }

@@ -77,7 +77,9 @@ pub(crate) fn servers<'a>(shared: &Path, neighbors: &'a [Neighbor]) -> Vec<Serve
     let paths: Vec<_> = paths.chain([shared]).map(resolve).collect();
     let describe = |pid| {
         let port = proc::listens_elsewhere(pid, 0)?;
+        let listens_on = |own| proc::listens_elsewhere(pid, own).is_none();
         let node = members.iter().find(|it| it.port == Some(port));
+        let node = node.or_else(|| members.iter().find(|it| it.port.is_some_and(listens_on)));
         let node = node.map(|it| &it.name);
         Some(Server { pid, port, node })
     };

@@ -1,5 +1,6 @@
 //! What `status` reports about a shared file: the file, the danger and the remedy.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_core::data::unknown::Unknown;
@@ -11,7 +12,7 @@ use crate::process::systemd::shell_quote;
 pub(crate) enum Problem {
     /// The node was started from the shared file, which was older than its private copy.
     OlderStart,
-    /// The file should hold `version`, which a node runs from `source`.
+    /// The file should hold `version`, of which `source` is a copy.
     Differs {
         version: String,
         source: PathBuf,
@@ -23,17 +24,30 @@ pub(crate) enum Problem {
 pub(crate) enum Cause {
     #[error(transparent)]
     Obstacle(Obstacle),
-    #[error("this node is not running its private copy's binary, so it cannot be moved there")]
+    #[error("this node's private copy is outdated until its database runs")]
     StaleCopy,
     #[error("this host has no verified copy of that release")]
     NoRelease,
     #[error(transparent)]
-    Failed(#[from] Unknown),
+    NotMoved(Unknown),
+    #[error(transparent)]
+    NotReplaced(Unknown),
 }
 
 impl Problem {
     pub(crate) fn describe(&self, shared: &Path) -> String {
         let quote = |path: &Path| shell_quote(&path.to_string_lossy());
+        let attributes = shared.metadata().map_or_else(
+            |_| String::new(),
+            |it| {
+                format!(
+                    " -o {} -g {} -m {:o}",
+                    it.uid(),
+                    it.gid(),
+                    it.mode() & 0o777
+                )
+            },
+        );
         let shared = quote(shared);
         let Self::Differs {
             version,
@@ -46,7 +60,7 @@ impl Problem {
                  plan that restarts the node moves it back to its private copy"
             );
         };
-        let copy = format!("`cp -p --remove-destination {} {shared}`", quote(source));
+        let copy = format!("`install -T{attributes} {} {shared}`", quote(source));
         let remedy = match cause {
             Cause::Obstacle(Obstacle::OperatorsBinary) => format!(
                 "Nodes that have moved to their private copies ignore it. To install it, run \
@@ -58,6 +72,9 @@ impl Problem {
             }
             Cause::Obstacle(Obstacle::RunByOther) => {
                 format!("Once that database no longer needs the file, run {copy}")
+            }
+            Cause::StaleCopy | Cause::NotMoved(_) => {
+                "It is replaced once you have corrected that".to_owned()
             }
             _ => format!("Correct that, or run {copy}"),
         };

@@ -87,7 +87,10 @@ impl Replacement {
         copy_contents(source, &new)?;
         fail_point("shared.written");
         let (metadata, user) = (old.metadata()?, rustix::process::geteuid());
-        if user.is_root() || user.as_raw() == metadata.uid() {
+        let has = |name| rustix::fs::fgetxattr(&old, name, &mut [0; 0][..]).is_ok();
+        // The next start may depend on these, so the replacement fails if it cannot keep them.
+        let has_rights = has("security.capability") || has("system.posix_acl_access");
+        if user.is_root() || user.as_raw() == metadata.uid() || has_rights {
             attributes::preserve(&old, &new, &self.path).map_err(io::Error::other)?;
         } else {
             // The directory's owner cannot give a file away.

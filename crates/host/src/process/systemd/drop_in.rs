@@ -75,7 +75,8 @@ impl Systemd {
 
     pub(crate) async fn remove(&self, drop_in: DropIn) -> Result<(), ChangeError> {
         let path = drop_in.path(&self.unit);
-        if !path.exists() {
+        let loaded = self.show(&self.unit, "DropInPaths").await;
+        if !path.exists() && !loaded.is_ok_and(|it| drop_in.is_loaded(&self.unit, &it)) {
             return Ok(());
         }
         self.check_reloadable().await?;

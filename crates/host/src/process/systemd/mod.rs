@@ -34,7 +34,7 @@ use crate::storage::files;
 const MIN_STOP_TIMEOUT: Duration = Duration::from_secs(300);
 const PROPERTIES: &str = "LoadState,ActiveState,SubState,Job,MainPID,NRestarts,Restart,RestartUSec,KillMode,TimeoutStopUSec,\
     Result,ExecStartPre,ExecStart,ExecMainCode,ExecMainStatus,Environment,EnvironmentFiles,BindReadOnlyPaths,DropInPaths,\
-    Transient,RefuseManualStart,RefuseManualStop,RuntimeDirectoryPreserve";
+    ExecStartEx,Transient,RefuseManualStart,RefuseManualStop,RuntimeDirectoryPreserve";
 /// The properties that list the units which systemd stops together with this one: those with
 /// `Requires=`, `Requisite=`, `BindsTo=` or `PartOf=` on it.
 const DEPENDENTS: [&str; 4] = ["RequiredBy", "RequisiteOf", "BoundBy", "ConsistsOf"];

@@ -29,28 +29,31 @@ pub(crate) fn query(unit: &str) -> Option<PathBuf> {
     Properties::parse(&String::from_utf8_lossy(&output.stdout)).program()
 }
 
+/// Whether a command has the prefix `+`, which exempts it from the unit's mounts.
+fn is_privileged(command: &str) -> bool {
+    let flags = command.rsplit(" ; ").find(|it| it.starts_with("flags="));
+    flags.is_some_and(|flags| flags.contains("privileged"))
+}
+
 impl Properties {
     pub(super) fn program(&self) -> Option<PathBuf> {
         let fields = self.get("ExecStart").strip_prefix("{ path=")?;
         Some(fields.split_once(" ; ")?.0.into())
     }
 
-    /// Like `program`, but returns the private copy if that is mounted there. Blocking.
+    /// Like `program`, but returns the private copy if that is mounted, even behind a wrapper.
     pub(super) fn mounted_program(&self, install: &Install) -> Option<PathBuf> {
         let (program, own) = (self.program()?, install.program());
         let is_mounted = install.shared().is_some_and(|shared| {
             let mount = format!("{}:{}", own.display(), shared.display());
-            self.get("BindReadOnlyPaths").contains(&mount) && install.is_shared(&program)
+            self.get("BindReadOnlyPaths").contains(&mount)
+                && !is_privileged(self.get("ExecStartEx"))
         });
         Some(if is_mounted { own.into() } else { program })
     }
 
     /// Finds a command of the unit that would not work with a read-only mount at `shared`.
     fn bind_obstacle(&self, shared: &Path) -> Option<BindObstacle> {
-        let is_privileged = |command: &str| {
-            let flags = command.rsplit(" ; ").find(|it| it.starts_with("flags="));
-            flags.is_some_and(|flags| flags.contains("privileged"))
-        };
         let changes_binary = |command: &str| {
             let words = || command.split(' ').map(Path::new);
             let has =
