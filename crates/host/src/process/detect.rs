@@ -113,7 +113,7 @@ fn identify_pm2(pid: u32, daemon: u32, title: &[String]) -> DetectedManager {
     let home = variables.get("PM2_HOME").map(String::as_str);
     let user = users::of_process(daemon).map(|owner| owner.user);
     let is_plausible = |home: &&str| {
-        let pid_file = Path::new(home).join("pm2.pid").metadata();
+        let pid_file = Path::new(home).join("pm2.pid").symlink_metadata();
         !pid_file.is_ok_and(|file| Some(file.uid()) != user)
     };
     let Some(home) = home.into_iter().chain(home_in_title).find(is_plausible) else {
