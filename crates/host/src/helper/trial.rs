@@ -15,7 +15,7 @@ use aegis_updates_core::data::OTHER_FILES;
 use aegis_updates_core::data::facts::{Conversion, Files, TrialOutcome};
 use aegis_updates_core::data::reading::{Reading, TrialRun};
 use aegis_updates_core::data::unknown::Unknown;
-use rustix::fs::OFlags;
+use rustix::fs::{Access, OFlags};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
@@ -34,6 +34,7 @@ use crate::copies::room::reserve_scratch;
 use crate::installation::install::Install;
 use crate::process::launch::Launch;
 use crate::storage::files::io_failure;
+use crate::storage::guarded;
 use crate::supervisor::log;
 use crate::system::session::{self, Owner};
 use crate::system::wall_clock::unix_ms;
@@ -84,7 +85,7 @@ impl Step {
         let file = File::options()
             .read(true)
             .custom_flags(flags)
-            .open(&self.release)?;
+            .open(guarded::pin(&self.release, Access::READ_OK)?)?;
         let kind = file.metadata()?.file_type();
         let file = (kind.is_file() || kind.is_dir()).then_some(file);
         file.ok_or_else(|| std::io::Error::other("it is not a regular file"))
