@@ -1,6 +1,8 @@
 //! Tests on one real Aegis node which data a plan carries, compares, names or needs consent for.
 //! The cases share the node, and each starts from the state that the previous one left.
 
+mod copies;
+
 use std::collections::BTreeSet;
 use std::fs;
 
