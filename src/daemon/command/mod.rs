@@ -123,11 +123,8 @@ async fn leave(path: &Path, globals: &Globals) -> Exit {
         return Exit::Refused;
     }
     match aegis_updates_server::daemon::leave::leave(&config).await {
-        Ok(removed) => {
-            note!(
-                "Removed {}. The database was not stopped.",
-                removed.join(" and ")
-            );
+        Ok(departure) => {
+            note!("{departure}");
             // `Manager::Own` is the built-in supervisor.
             if config.database.manager.unwrap_or(Manager::Own) == Manager::Own {
                 note!(

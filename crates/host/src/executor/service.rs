@@ -11,6 +11,7 @@ use aegis_updates_core::host_machine::{Failure, FailureKind};
 use super::Executor;
 use super::failures::process_failure;
 use crate::helper::Job;
+use crate::process::relocation::Relocation;
 use crate::process::{ServiceChange, ServiceNeeds};
 use crate::storage::files::run_blocking;
 
@@ -107,8 +108,12 @@ impl Executor {
     }
 
     pub(super) async fn change_service(&self, change: ServiceChange) -> Result<(), Unknown> {
+        // A query of PM2 is slow, and an edit of its saved list does not change the result.
+        let changes_status = !matches!(change, ServiceChange::Move(Relocation::Pm2 { .. }));
         let result = self.run_job(Job::ChangeService(change)).await;
-        self.process.invalidate_cache();
+        if changes_status {
+            self.process.invalidate_cache();
+        }
         result
     }
 

@@ -139,7 +139,9 @@ impl Executor {
             .failure
             .take_if(|(at, _)| !must_move || at.elapsed() >= RETRY_DELAY);
         if state.failure.is_none() {
-            let mut result = if must_move {
+            // An update repeats the move itself, and another query would slow down its restart.
+            let is_covered = state.own.has_moved && state.own.updating_to.is_some();
+            let mut result = if must_move && !is_covered {
                 self.move_for_shared(&latest).await
             } else {
                 Ok(())

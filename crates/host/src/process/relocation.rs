@@ -7,10 +7,12 @@
 //!
 //! The shared file is never locked. `crate::shared_binary` replaces it once every node has moved.
 
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_fail_point::fail_point;
+use rustix::fs::StatVfsMountFlags;
 use serde::{Deserialize, Serialize};
 
 use super::detect::{DetectedManager, detect_manager};
@@ -111,6 +113,10 @@ pub(crate) fn install_running_binary(pid: u32, path: &Path) -> Result<(), files:
     let copy = || {
         files::create_public_dirs(files::parent(path))?;
         let mut running = proc::open_executable(pid)?;
+        let is_privileged = attributes::is_privileged(&running, path).map_err(io::Error::other)?;
+        if is_privileged && !is_trusted_mount(pid, &running)? {
+            return Err(io::Error::other(UntrustedPrivileges));
+        }
         let mut file = files::create_exclusive(&temporary, 0o600)?;
         io::copy(&mut running, &mut file)?;
         attributes::preserve(&running, &file, path).map_err(io::Error::other)?;
@@ -121,6 +127,18 @@ pub(crate) fn install_running_binary(pid: u32, path: &Path) -> Result<(), files:
         .map_err(io_context("copy the running binary to", path))
         .and_then(|()| files::rename_durably(&temporary, path))
         .inspect_err(|_| drop(std::fs::remove_file(&temporary)))
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("it has set-ID bits or capabilities that its own mount does not grant; remove them")]
+struct UntrustedPrivileges;
+
+/// Any user can create a set-UID root file on a mount of their own, where it has no effect.
+fn is_trusted_mount(pid: u32, executable: &File) -> io::Result<bool> {
+    let namespace = |pid| std::fs::read_link(format!("/proc/{pid}/ns/user")).ok();
+    let flags = rustix::fs::fstatvfs(executable)?.f_flag;
+    Ok(namespace(pid) == namespace(std::process::id())
+        && !flags.contains(StatVfsMountFlags::NOSUID))
 }
 
 #[cfg(test)]

@@ -61,7 +61,7 @@ pub(crate) fn are_preserved(installed: &File, new: &File, path: &Path) -> Result
 }
 
 /// Whether running `file` grants rights, through a set-ID bit or capabilities.
-pub(super) fn is_privileged(file: &File, path: &Path) -> Result<bool, Error> {
+pub(crate) fn is_privileged(file: &File, path: &Path) -> Result<bool, Error> {
     let mode = file.metadata().map_err(apply_error("stat", path))?.mode();
     let names = xattr_names(file, path)?;
     Ok(mode & 0o6000 != 0 || names.iter().any(|name| name == b"security.capability"))
