@@ -128,12 +128,15 @@ is_settled() {
     local port
     aegis-updates status > status.log || return
     for port in $PORTS; do sees_node "$port" || return; done
-    ! grep -qE 'NO QUORUM|unreachable|unhealthy' status.log && aegis-updates status -o json | jq -e '.progress == null'
+    ! grep -qE 'NO QUORUM|unreachable' status.log && aegis-updates status -o json | jq -e '.progress == null'
 }
+
+# A node counts as unhealthy for a minute after two restarts in quick succession.
+is_calm() { is_settled && ! grep -q unhealthy status.log; }
 
 # Runs a plan to its end. The operator adds `--allow-drift` only if asked to, and only after a change by hand.
 plan() {
-    within 30 is_settled || cat status.log
+    within 75 is_calm || cat status.log
     timeout 200 aegis-updates --yes "$@" 2>&1 | tee plan.log
     local code=${PIPESTATUS[0]}
     if ((code != 0 && code != 11)) && [[ -e changed-by-hand && $* != *--allow-drift* ]] && grep -qe --allow-drift plan.log; then

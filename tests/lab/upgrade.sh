@@ -22,15 +22,13 @@ edit_ecosystem_file() {
     [ "$(grep -c /opt/aegis-updates/ "$ECOSYSTEM")" = 3 ]
 }
 
-is_shared_file_current_or_reported() { cmp "$SHARED" "/releases/$NEW" || status_has "$SHARED"; }
-
 upgrade_package() {
     local pid
     old_drop_ins > drop-ins
     each_node pid_of > pids
     dpkg --force-unsafe-io --no-triggers -i package.deb
     within 60 is_settled
-    within 30 is_shared_file_current_or_reported
+    within 30 cmp "$SHARED" "/releases/$NEW" || status_has "$SHARED"
     aegis-updates status
     for pid in $(daemons show --value -p MainPID); do [ "/proc/$pid/exe" -ef /usr/bin/aegis-updates ]; done
     each_node pid_of | diff - pids

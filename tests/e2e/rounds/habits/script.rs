@@ -23,6 +23,7 @@ pub enum Habit {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::enum_variant_names, reason = "each names a shell function")]
 pub enum Plan {
     RollAll,
     RollSome,
