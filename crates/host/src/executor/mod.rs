@@ -314,7 +314,7 @@ impl HostEffects for Executor {
     fn probe(&self, drained: bool, timeout: Millis) -> BoxFuture<'_, HealthProbe> {
         Box::pin(async move {
             let probe = self.probe_database(drained, timeout).await;
-            self.latest.send_modify(|it| it.probe = Some(probe.clone()));
+            let probe = self.record_probe(probe).await;
             if self.has_restart_guard() {
                 self.role_recorder.record(&probe, self.link.peers()).await;
             }

@@ -7,11 +7,12 @@ use std::time::Duration;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_core::host_machine::HealthProbe;
 use aegis_updates_core::plans::spec::Binary;
 use aegis_updates_core::plans::version::is_below;
 use aegis_updates_core::shared_binary::{Decision, History, Sharer, decide, highest};
 use tokio::sync::{Mutex, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::latest::Latest;
 use super::{Executor, HostPaths};
@@ -26,6 +27,7 @@ use crate::system::boot_clock;
 
 /// How long a failed move or replacement is reported before it is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+const REFRESH_WAIT: Duration = Duration::from_secs(5);
 const HISTORY_FILE: &str = "shared-binary.json";
 
 pub(super) struct Follower {
@@ -109,6 +111,24 @@ impl Executor {
             problem: watch::Sender::default(),
         });
         Self { follower, ..self }
+    }
+
+    /// Records a probe. If it shows a start from the shared file, the private copy follows first.
+    /// `status` would otherwise advise a roll to that outdated copy.
+    pub(super) async fn record_probe(&self, mut probe: HealthProbe) -> HealthProbe {
+        self.latest.send_modify(|it| it.probe = Some(probe.clone()));
+        let (running, installed) = (probe.database.digest, probe.database.installed);
+        if self.follower.is_some()
+            && running.is_some()
+            && running != installed
+            && self.latest.borrow().is_idle()
+        {
+            // The next pass repeats a failure, and logs it.
+            let _ = timeout(REFRESH_WAIT, self.follow_shared()).await;
+            probe.database.installed = self.installed().await.unwrap_or(installed);
+            self.latest.send_modify(|it| it.probe = Some(probe.clone()));
+        }
+        probe
     }
 
     /// Runs one pass. Returns whether the file has yet to change, and nothing is known to prevent it.
@@ -260,7 +280,7 @@ impl Executor {
     /// Copies the running binary to the install path if it was started from the shared file. A
     /// reboot could otherwise start the private copy on data that a newer binary has served.
     async fn refresh_copy(&self, history: &History) -> Result<Option<Problem>, Unknown> {
-        let Ok(_files) = self.prepared_binary.try_lock() else {
+        let Ok(files) = self.prepared_binary.clone().try_lock_owned() else {
             return Ok(None);
         };
         let latest = self.latest.borrow().clone();
@@ -291,7 +311,11 @@ impl Executor {
         }
         tracing::info!(version = running.version, "updating the private copy");
         let path = self.paths.install.program().to_owned();
-        let copied = run_blocking(move || relocation::install_running_binary(pid, &path));
+        let copied = run_blocking(move || {
+            // The copy continues if this future is dropped.
+            let _files = files;
+            relocation::install_running_binary(pid, &path)
+        });
         copied.await.map(|()| None).map_err(io_failure)
     }
 

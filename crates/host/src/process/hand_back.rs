@@ -66,7 +66,8 @@ pub async fn run(service: Option<Relocation>, install: &Install) -> Result<Vec<S
                     && proc::environment(pid).is_some_and(|it| it.get("name") == Some(&name))
             };
             let is_unmoved = proc::processes().into_iter().flatten().any(is_on_shared)
-                && pm2::dump::saved_programs(&home, &name).is_some_and(|it| !it.contains(&own));
+                && pm2::dump::saved_programs(&home, &name)
+                    .is_some_and(|it| it.first() != Some(&own));
             let shared = shared.into();
             Vec::from_iter((!is_unmoved).then_some(Step::RecreateApplication {
                 name,

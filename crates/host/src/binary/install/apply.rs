@@ -184,7 +184,7 @@ fn write_prepared(source: &Path, install: &Install, expected: &Digest) -> Result
     if install.link().is_some() {
         return link_prepared(install, expected);
     }
-    let original = guarded::open(source).map_err(apply_error("open", source))?;
+    let original = guarded::open_input(source).map_err(apply_error("open", source))?;
     let file = files::create_exclusive(&path, 0o600).map_err(apply_error("create", &path))?;
     fail_point("prepare.created");
     copy::copy_contents(&original, &file).map_err(apply_error("copy to", &path))?;

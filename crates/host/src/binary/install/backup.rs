@@ -81,7 +81,7 @@ fn backup(running: &Running, directory: &Path) -> Result<Backup, Error> {
             proc::open_executable(*pid),
             PathBuf::from(format!("/proc/{pid}/exe")),
         ),
-        Running::Path(path) => (guarded::open(path), path.clone()),
+        Running::Path(path) => (guarded::open_input(path), path.clone()),
     };
     let apply_error = |doing, path: &Path| {
         let failed = io_context(doing, path);
