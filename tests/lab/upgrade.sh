@@ -28,7 +28,7 @@ upgrade_package() {
     each_node pid_of > pids
     dpkg --force-unsafe-io --no-triggers -i package.deb
     within 60 is_settled
-    within 30 cmp "$SHARED" "/releases/$NEW" || status_has "$SHARED"
+    within 30 cmp "$SHARED" "/releases/$NEW"
     aegis-updates status
     for pid in $(daemons show --value -p MainPID); do [ "/proc/$pid/exe" -ef /usr/bin/aegis-updates ]; done
     each_node pid_of | diff - pids
