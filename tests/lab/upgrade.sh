@@ -42,5 +42,6 @@ roll_back_and_forward() {
     expect_version "$NEW"
     start_from_file
     expect_version "$NEW"
+    exits_with 1 status_has "may have lost"
     old_drop_ins | diff - drop-ins
 }

@@ -56,6 +56,8 @@ pub struct Cache {
     /// The last plan for which this daemon has checked whether peers replicate to the node.
     checked_plan: Option<PlanId>,
     restarted_at: Option<Instant>,
+    /// The last pass found that the plan had ended, and that every stored write was delivered.
+    was_over: bool,
 }
 
 /// Exclusive access to the record.
@@ -169,7 +171,17 @@ impl Protector {
         let mut standby = self.standby().await?;
         // The plan may have changed during the wait. Without the cluster's state, it is unknown.
         let (plan, is_known) = (self.link.active_plan(), self.link.applied().is_some());
-        standby.observe().await;
+        // The first sample after the plan covers its end. The listener then exits, and a later sample
+        // would report an operator's restart as the plan's loss.
+        let control = self.control();
+        let is_over = standby.watched.is_some()
+            && plan.is_none()
+            && is_known
+            && control.is_finished()
+            && control.is_released();
+        if !(std::mem::replace(&mut standby.cache.was_over, is_over) && is_over) {
+            standby.observe().await;
+        }
         let maintained = standby.maintain(plan.is_some()).await;
         let result = maintained.and(standby.save().await);
         if standby.unreported.is_empty()
