@@ -103,7 +103,10 @@ add_node() {
         systemctl enable --quiet aegis-added
     fi
     within 30 serves healthy 8001
-    if is_adopted; then set_up; within 20 status_has ' added '; fi
+    is_adopted || return 0
+    # The set-up ends with the cluster's status, which reports an earlier change by hand until it is accepted.
+    set_up || { [ -e changed-by-hand ] && grep -q 'is set up, but its status is not OK' set-up.log; }
+    within 20 status_has ' added [0-9.]* serving'
 }
 
 # Gives the units systemd's default restart delay, an alert on failure, and a `chown -R` before each start.

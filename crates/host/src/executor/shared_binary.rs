@@ -177,11 +177,17 @@ impl Executor {
             }
             state.failure = result.err().map(|cause| (Instant::now(), cause));
         }
+        let is_overridden =
+            decision == Decision::Keep && self.is_overridden(&survey, &latest).await;
         let cause = match decision {
             Decision::Report(_, obstacle) => is_first.then_some(Cause::Obstacle(obstacle)),
             _ => state.failure.clone().map(|(_, cause)| cause),
         };
-        let problem = refreshed.clone().ok().flatten();
+        let problem = refreshed
+            .clone()
+            .ok()
+            .flatten()
+            .or(is_overridden.then_some(Problem::Overridden));
         follower
             .problem
             .send_replace(problem.or_else(|| survey.problem(cause?, &self.paths)));
@@ -270,6 +276,14 @@ impl Executor {
             digest: file,
         });
         Ok(history)
+    }
+
+    /// Whether the file holds a binary that no plan installed, and that this node would not start.
+    async fn is_overridden(&self, survey: &Survey, latest: &Latest) -> bool {
+        latest.installed().is_some_and(|it| it != survey.file)
+            && survey.targets().next().is_none()
+            && self.link.version_of(survey.file).is_none()
+            && self.needs().await.is_ok_and(|it| !it.starts_shared)
     }
 
     async fn needs(&self) -> Result<ServiceNeeds, Unknown> {

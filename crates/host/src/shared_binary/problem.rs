@@ -12,6 +12,8 @@ use crate::process::systemd::shell_quote;
 pub(crate) enum Problem {
     /// The node was started from the shared file, which was older than its private copy.
     OlderStart,
+    /// An upgrade by hand has reached other nodes, but this one has moved.
+    Overridden,
     /// The file should hold `version`, of which `source` is a copy.
     Differs {
         version: String,
@@ -49,22 +51,30 @@ impl Problem {
             },
         );
         let shared = quote(shared);
-        let Self::Differs {
-            version,
-            source,
-            cause,
-        } = self
-        else {
-            return format!(
-                "the database was started from the shared binary {shared}, which may be older than its data. The next \
+        let roll = format!("`aegis-updates roll VERSION --file {shared}`");
+        let (version, source, cause) = match self {
+            Self::Differs {
+                version,
+                source,
+                cause,
+            } => (version, source, cause),
+            Self::OlderStart => {
+                return format!(
+                    "the database was started from the shared binary {shared}, which may be older than its data. The next \
                  plan that restarts the node moves it back to its private copy"
-            );
+                );
+            }
+            Self::Overridden => {
+                return format!(
+                    "the shared binary {shared} was replaced, but this node starts its private copy. To install that \
+                 binary here too, run {roll}"
+                );
+            }
         };
         let copy = format!("`install -T{attributes} {} {shared}`", quote(source));
         let remedy = match cause {
             Cause::Obstacle(Obstacle::OperatorsBinary) => format!(
-                "Nodes that have moved to their private copies ignore it. To install it, run \
-                 `aegis-updates roll VERSION --file {shared}`. To discard it, run {copy}"
+                "Nodes that have moved to their private copies ignore it. To install it, run {roll}. To discard it, run {copy}"
             ),
             Cause::Obstacle(Obstacle::Unresponsive(_)) => "Start or upgrade that daemon".to_owned(),
             Cause::Obstacle(Obstacle::Quarantined) => {
