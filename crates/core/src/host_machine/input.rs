@@ -173,6 +173,9 @@ pub struct ManagerStatus {
     /// An operator stopped the database through the manager, so the agent must not start it.
     #[serde(rename = "is_held")]
     pub stopped_by_operator: bool,
+    /// The manager is known to have started the process on request or at boot, and not after a crash.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub started_on_request: bool,
     /// A change that a restart would apply and a rollback could not undo. It blocks a plan unless
     /// the operator passes `--allow-drift`.
     pub drift: Option<String>,

@@ -102,7 +102,10 @@ fn detect_external_change(context: &mut StepContext, probe: &HealthProbe) -> Opt
     if let (Some(process), Some(before)) = (probe.process, baseline.process)
         && !process.is_same_process(&before)
     {
-        context.memory.record_restart(probe);
+        // An operator's restart is no crash, but it does interrupt a plan's verification.
+        if !probe.manager.started_on_request || context.ledger.step().is_some() {
+            context.memory.record_restart(probe);
+        }
         if !process.supervised && !context.work().is_some_and(Work::is_drained) {
             let (new_pid, before) = (process.pid, before.pid);
             changes.push(format!(

@@ -225,6 +225,7 @@ impl Executor {
                     let mut parts = vec![detail.clone()];
                     parts.extend(probe.manager.failure.clone());
                     parts.extend(hold.clone());
+                    parts.extend(self.follower.as_ref().and_then(|it| it.problem()));
                     // During a step or a start lock, the daemon starts the database itself.
                     if hold.is_none() && ledger.step().is_none() && detail != LOCKED_DETAIL {
                         parts.extend(self.process.start_advice());

@@ -200,6 +200,7 @@ impl ProcessManager for BuiltinManager {
             ManagerStatus {
                 name: "its own supervisor".to_owned(),
                 stopped_by_operator: false,
+                started_on_request: false,
                 drift: unreadable.or_else(|| {
                     let difference = difference.clone().filter(|_| !is_supervised)?;
                     Some(format!(

@@ -42,6 +42,14 @@ fn two_crashes_in_a_minute_mark_database_unhealthy() {
 }
 
 #[test]
+fn restarts_on_request_are_no_crash_loop() {
+    let mut harness = Harness::new();
+    harness.manager.started_on_request = true;
+    (0..2).for_each(|_| crash_database(&mut harness));
+    assert!(is_healthy(&harness));
+}
+
+#[test]
 fn three_crashes_fail_verification_immediately() {
     let mut harness = Harness::new();
     harness.unhealthy.insert(new().digest);

@@ -121,6 +121,11 @@ pub trait ServiceBackend: Send + Sync + 'static {
     /// Stops the database and keeps it stopped until `start`.
     fn stop(&self) -> BoxFuture<'_, Result<(), Error>>;
 
+    /// Whether every automatic restart raises `ServiceStatus::restart_count`.
+    fn counts_restarts(&self) -> bool {
+        false
+    }
+
     /// How long a result of `query_status` may be cached.
     fn status_cache_ttl(&self) -> Duration;
 
@@ -467,6 +472,8 @@ impl ExternalManager {
             stopped_by_operator: status
                 .as_ref()
                 .is_some_and(|status| status.state == ServiceState::Stopped),
+            started_on_request: self.backend.counts_restarts()
+                && status.as_ref().is_some_and(|it| it.restart_count == 0),
             restarts: status.as_ref().map_or(0, |status| status.restart_count),
             drift: status.and_then(|status| status.drift).or(query_error),
             pending_changes: None,

@@ -359,6 +359,10 @@ impl ServiceBackend for Pm2 {
         Box::pin(self.request("stop"))
     }
 
+    fn counts_restarts(&self) -> bool {
+        true
+    }
+
     fn status_cache_ttl(&self) -> Duration {
         STATUS_CACHE_TTL
     }

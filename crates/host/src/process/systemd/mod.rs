@@ -400,6 +400,10 @@ impl ServiceBackend for Systemd {
         Box::pin(self.run_systemctl(&["stop", "--no-block"]))
     }
 
+    fn counts_restarts(&self) -> bool {
+        true
+    }
+
     fn status_cache_ttl(&self) -> Duration {
         Duration::from_secs(30)
     }
