@@ -48,7 +48,17 @@ roll_until() { # STEP
 }
 
 check_node() { # PORT
-    if [ -e "served.$1" ]; then within 60 serves "$NEW" "$1"; else within 60 serves healthy "$1"; fi
+    local own=/opt/aegis-updates/${NAMES[$1],,}/aegis-server
+    if [ -e "served.$1" ]; then
+        within 60 serves "$NEW" "$1"
+    elif [ -e "$own.locked-by-aegis-updates" ] && [ ! -x "$own" ]; then
+        # The start lock keeps the node down until its daemon has copied the data.
+        [ -z "$(version_of "$1")" ]
+        return
+    else
+        within 60 serves healthy "$1"
+    fi
+    [ -z "$(missing_records "$1")" ]
 }
 
 check_shared_file() {
@@ -63,12 +73,12 @@ recover() {
     check_shared_file
     each_node check_node
     versions
-    check_records
 
     # The plan continues, or rolls back if the outage counted as a quorum loss.
     daemons enable --now
     within 150 is_settled
     cat status.log
+    all_up
     check_shared_file
     check_records
     if versions | grep -qF "$OLD"; then roll_all; fi
