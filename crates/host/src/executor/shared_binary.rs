@@ -265,8 +265,9 @@ impl Executor {
         let path = self.ledger.sibling(HISTORY_FILE);
         match run_blocking(move || json_file::read(&path)).await {
             Ok(Some(history)) => return Ok(history),
-            Err(error) if json_file::is_too_new(&error) => return Err(io_failure(error)),
-            Ok(None) | Err(_) => {}
+            // It may record a newer database. Without this report, no daemon changes the file.
+            Err(error) => return Err(io_failure(error)),
+            Ok(None) => {}
         }
         // Release 0.3.0 kept no history, and left the file on the binary that its first plan replaced.
         let mut history = History::default();
