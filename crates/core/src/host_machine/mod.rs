@@ -99,9 +99,9 @@ pub use input::{
     Acknowledgement, AppliedState, EffectDone, EffectOutput, Failure, FailureKind, HealthProbe,
     Input, ManagerStatus, Now, Process,
 };
-pub use ledger::Ledger;
 #[cfg(feature = "testing")]
-pub use ledger::{Phase, Work};
+pub use ledger::Work;
+pub use ledger::{Ledger, Phase};
 pub use memory::Host;
 
 /// Part of a failed rollback's detail if the host will start the current binary again.
