@@ -37,17 +37,28 @@ const TOOLS: &[packages::Tool] = &[
     ("jq", "jq"),
 ];
 
+/// Debian installs ufw disabled. The tests enable it only on the lab's hosts.
+const UFW: packages::Tool = ("ufw", "ufw");
+
+/// The HTTP library of `tests/lab/clients.py`.
+pub const PYTHON_REQUESTS: packages::Tool = (
+    "/usr/lib/python3/dist-packages/requests",
+    "python3-requests",
+);
+
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let (manager, use_real_database) = match words.as_slice() {
         [manager @ ("systemd" | "pm2")] => (*manager, false),
         [manager @ ("systemd" | "pm2"), "--aegis"] => (*manager, true),
         [manager @ ("systemd" | "pm2"), "--data"] => {
-            // Debian installs ufw disabled. The tests enable it only on the lab's hosts.
-            packages::install_missing(&[("ufw", "ufw")])?;
+            packages::install_missing(&[UFW])?;
             return run_tests(DATA_TESTS, manager);
         }
-        ["setups"] => return run_tests(SETUP_TESTS, ""),
+        ["setups"] => {
+            packages::install_missing(&[UFW, PYTHON_REQUESTS])?;
+            return run_tests(SETUP_TESTS, "");
+        }
         ["upgrade"] => return test_package_upgrade(),
         ["ansible"] => return test_ansible_role(),
         _ => {

@@ -75,7 +75,7 @@ Compatibility:
   upgrade  Build the released commits, and upgrade running clusters of them to this build
 
 Benchmarks:
-  measure failover|handoff|calm|away|idle|sharing|rehearsal|watchers|history|page|crowd
+  measure failover|handoff|calm|away|direct|idle|sharing|rehearsal|watchers|history|page|crowd
            Run one benchmark
   bench    Compare rolls, failover, writes, idle cost and growth with etcd and with
            scripted runbooks";

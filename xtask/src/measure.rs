@@ -4,15 +4,15 @@
 //! test and passes the flags to it as environment variables.
 
 use crate::executables::ignored_tests;
-use crate::real_aegis;
-use crate::setup;
 use crate::shell::{Failure, run};
+use crate::{lab, packages, real_aegis, setup};
 
 const BENCHMARKS: &str = "  failover [--frozen] [--count N]
   handoff [--count N]
   calm [--minutes N] [--busy THREADS]
   away [--count N]
   away-large [--count N]
+  direct
   conversion
   idle [--seconds N]
   sharing [--megabytes N]
@@ -40,6 +40,8 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         "away" => &[("e2e", "real_aegis::rotation_time::small")],
         // The same with 300 MB of data.
         "away-large" => &[("e2e", "real_aegis::rotation_time::large")],
+        // Failed requests and the longest wait without a load balancer.
+        "direct" => &[("e2e", "real_aegis::rotation_time::direct::clients")],
         // Time and memory of a rollback that converts documents.
         "conversion" => &[
             (
@@ -94,6 +96,9 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         };
         variables.push((variable, value));
         rest = others;
+    }
+    if benchmark == "direct" {
+        packages::install_missing(&[lab::PYTHON_REQUESTS])?;
     }
     let build_env = setup::test_env()?;
     if tests

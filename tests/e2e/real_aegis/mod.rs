@@ -7,6 +7,7 @@
 mod interruptions;
 mod leaks;
 mod login;
+mod no_balancer;
 mod node;
 pub mod one_host;
 mod package_upgrade;

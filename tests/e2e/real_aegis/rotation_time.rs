@@ -4,6 +4,7 @@
 
 mod conversion;
 pub(super) mod data;
+mod direct;
 mod profile;
 mod script;
 

@@ -9,7 +9,7 @@ mod benchmarks;
 
 use self::benchmarks::Benchmarks;
 use crate::shell::Failure;
-use crate::{packages, setup};
+use crate::{lab, packages, setup};
 
 const IDLE_S: u64 = 30;
 const ROTATION_TESTS: &str = "real_aegis::rotation_time";
@@ -27,11 +27,16 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     if !arguments.is_empty() {
         return Err(Failure("bench takes no arguments".to_owned()));
     }
-    packages::install_missing(&[("etcd", "etcd-server"), ("etcdctl", "etcd-client")])?;
+    packages::install_missing(&[
+        ("etcd", "etcd-server"),
+        ("etcdctl", "etcd-client"),
+        lab::PYTHON_REQUESTS,
+    ])?;
     let suite = Benchmarks::build(&setup::test_env()?)?;
     let mut rows = vec![etcd_roll_row(&suite)?];
     rows.extend(failover_rows(&suite)?);
     rows.extend(cost_rows(&suite)?);
+    rows.extend(direct_client_rows(&suite)?);
     // These free gigabytes of memory, after which a virtual machine can stall any sync for 200 ms.
     rows.extend(conversion_rows(&suite)?);
     rows.extend(rotation_rows(&suite)?);
@@ -59,6 +64,30 @@ fn rotation_rows(suite: &Benchmarks) -> Result<Vec<Row>, Failure> {
                     baseline: find_value(&output, &format!("{plan}_{script}_ms"))?,
                     baseline_name,
                     unit: "ms",
+                });
+            }
+        }
+    }
+    Ok(rows)
+}
+
+/// Measures what clients see without a load balancer. The daemon treats connections from a peer's
+/// address differently from others, so each kind has its own rows.
+fn direct_client_rows(suite: &Benchmarks) -> Result<Vec<Row>, Failure> {
+    let output = suite.run_daemon_benchmark(&format!("{ROTATION_TESTS}::direct::clients"), &[])?;
+    let mut rows = Vec::new();
+    for plan in ["roll", "rollback"] {
+        for (source, clients) in [("own", "own address"), ("peer", "a peer's address")] {
+            for (label, field, unit) in [
+                ("Failed requests", "failed", "requests"),
+                ("Longest wait", "longest_ms", "ms"),
+            ] {
+                rows.push(Row {
+                    label: format!("{label} in a {plan}, no balancer, from {clients}"),
+                    ours: find_value(&output, &format!("{plan}_{source}_{field}"))?,
+                    baseline: find_value(&output, &format!("{plan}_bare_{source}_{field}"))?,
+                    baseline_name: "bare script",
+                    unit,
                 });
             }
         }

@@ -5,6 +5,7 @@
 //! one healthy response and undrains it. The `copying` script also waits for outgoing replication
 //! before the stop, and copies the data after it.
 
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::stage;
 use futures_util::future::join_all;
 use rustix::process::Signal;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
 use super::{POLL_INTERVAL, Samples, Size, client, data, time_update};
@@ -24,6 +25,35 @@ use crate::real_aegis::{NEW, OLD, seed};
 /// How long Aegis retries an outgoing replicated write.
 const REPLICATION_WAIT: Duration = Duration::from_millis(600);
 
+/// Starts the node on `ports[index]`, and waits for one healthy response.
+pub(super) async fn start_node(
+    directory: &Path,
+    ports: &[Port],
+    index: usize,
+    release: &Release,
+) -> Child {
+    let address = ports[index].address();
+    let peers: Vec<_> = ports
+        .iter()
+        .map(Port::address)
+        .filter(|it| *it != address)
+        .collect();
+    let arguments = format!(
+        "--host 127.0.0.1 --port {} --data-dir n{index} --node-id n{index} --peers {}",
+        ports[index].number,
+        peers.join(",")
+    );
+    let mut command = Command::new(&release.path);
+    command
+        .args(arguments.split(' '))
+        .current_dir(directory)
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
+    let process = command.kill_on_drop(true).spawn().unwrap();
+    data::wait_until_healthy(&address).await;
+    process
+}
+
 /// Times a roll and a rollback with each script.
 pub(super) async fn run(size: Size, old: &Release, new: &Release, samples: &mut Samples) {
     let directory = tempfile::tempdir().unwrap();
@@ -32,26 +62,7 @@ pub(super) async fn run(size: Size, old: &Release, new: &Release, samples: &mut 
     }
     let ports = [(); 3].map(|()| Port::lease().unwrap());
     let start = async |index: usize, release: &Release| {
-        let address = ports[index].address();
-        let peers: Vec<_> = ports
-            .iter()
-            .map(Port::address)
-            .filter(|it| *it != address)
-            .collect();
-        let arguments = format!(
-            "--host 127.0.0.1 --port {} --data-dir n{index} --node-id n{index} --peers {}",
-            ports[index].number,
-            peers.join(",")
-        );
-        let mut command = Command::new(&release.path);
-        command
-            .args(arguments.split(' '))
-            .current_dir(&directory)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
-        let process = command.kill_on_drop(true).spawn().unwrap();
-        data::wait_until_healthy(&address).await;
-        process
+        start_node(directory.path(), &ports, index, release).await
     };
     let mut processes = join_all([0, 1, 2].map(|index| start(index, old))).await;
     let servers = ports
