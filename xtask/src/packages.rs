@@ -32,6 +32,7 @@ pub const TEST_TOOLS: &[Tool] = &[
         "libfaketime",
     ),
     ("haproxy", "haproxy"),
+    ("nginx", "nginx"),
     ("nft", "nftables"),
     ("mkfs.xfs", "xfsprogs"),
     ("ip", "iproute2"),
@@ -42,7 +43,6 @@ pub const TEST_TOOLS: &[Tool] = &[
 /// Further tools for `cargo xtask test --real`.
 pub const REAL_LEVEL_TOOLS: &[Tool] = &[
     ("etcd", "etcd-server"),
-    ("nginx", "nginx"),
     ("prometheus", "prometheus"),
     ("prometheus-alertmanager", "prometheus-alertmanager"),
     ("age", "age"),

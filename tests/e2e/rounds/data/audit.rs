@@ -30,16 +30,27 @@ pub async fn probe(round: Arc<Round>, node: usize) {
                 round.history().restarts.push((node, round.timeline.now()));
             }
         }
-        if round.workloads[node]
-            .is_in_rotation
-            .swap(is_ready, Ordering::Relaxed)
-            && !is_ready
-        {
-            round
-                .timeline
-                .log(format!("{} leaves the rotation", name(node)));
+        let in_rotation = &round.workloads[node].is_in_rotation;
+        if in_rotation.swap(is_ready, Ordering::Relaxed) != is_ready {
+            record_rotation(&round, node, is_ready);
         }
         sleep(PROBE_INTERVAL).await;
+    }
+}
+
+fn record_rotation(round: &Round, node: usize, is_ready: bool) {
+    let (mut history, now) = (round.history(), round.timeline.now());
+    if !is_ready {
+        history.outages.push((node, now..Duration::MAX));
+        round
+            .timeline
+            .log(format!("{} leaves the rotation", name(node)));
+    } else if let Some((_, outage)) = history
+        .outages
+        .iter_mut()
+        .rfind(|(other, _)| *other == node)
+    {
+        outage.end = now;
     }
 }
 

@@ -1,43 +1,71 @@
 //! A client of one Aegis node. It distinguishes a refused write from one whose outcome is unknown,
 //! and an empty dataset from one that could not be read.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
-use aegis_updates_testbed::http_client::Connection;
 use aegis_updates_testbed::support::http;
-use http_body_util::Full;
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::sync::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::Instant;
 
 use super::dataset::{Dataset, VAULT};
+use super::history::Exchange;
 use super::ledger::{Failure, Records};
 use super::requests::{self, Request, get, post, put};
+use super::round::Round;
+use super::transport::{NoResponse, PROBE_TIMEOUT, Route, Transport};
 
 pub const USER: &str = "admin";
 pub const FIRST_PASSWORD: &str = "First-password-41";
 pub const SECOND_PASSWORD: &str = "Second-password-42";
-const TIMEOUT: Duration = Duration::from_secs(20);
-pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-const UPLOAD_PARTS: usize = 5;
-const UPLOAD_PAUSE: Duration = Duration::from_millis(200);
 
 pub struct Client {
     address: String,
-    /// Locked during a login, so that concurrent requests share one session.
-    token: Mutex<String>,
-    requests: AtomicU64,
+    transport: Transport,
+    /// Locked during a login, so that a node's clients share one session.
+    session: Arc<Mutex<Session>>,
+    requests: Arc<AtomicU64>,
+    /// The round whose history records each request, with the client's node and route.
+    recorder: Option<(Arc<Round>, usize, Route)>,
+}
+
+#[derive(Clone)]
+struct Session {
+    token: String,
+    issued: Instant,
+}
+
+impl Session {
+    fn new(token: &str) -> Self {
+        Self {
+            token: token.to_owned(),
+            issued: Instant::now(),
+        }
+    }
 }
 
 impl Client {
+    /// Returns a client for the round's own requests, such as audits, which may fail.
     pub fn new(address: String) -> Self {
         Self {
+            transport: Transport::new(&address),
             address,
-            token: Mutex::new("none".to_owned()),
-            requests: AtomicU64::new(0),
+            session: Arc::new(Mutex::new(Session::new("none"))),
+            requests: Arc::default(),
+            recorder: None,
+        }
+    }
+
+    /// Returns an application's client, whose requests the checker judges.
+    pub fn application(round: &Arc<Round>, node: usize, route: Route) -> Self {
+        let shared = &round.workloads[node].client;
+        Self {
+            address: shared.address.clone(),
+            transport: Transport::for_route(round, node, route),
+            session: shared.session.clone(),
+            requests: shared.requests.clone(),
+            recorder: Some((round.clone(), node, route)),
         }
     }
 
@@ -73,28 +101,7 @@ impl Client {
 
     /// Sends the body in parts, over a second.
     pub async fn upload(&self, request: &Request) -> Result<(), Failure> {
-        let body = request.body.to_string();
-        let mut head = format!("{} /api/v1/{} HTTP/1.1\r\n", request.method, request.path);
-        for (name, value) in self.headers(&self.token.lock().await) {
-            head += &format!("{name}: {value}\r\n");
-        }
-        head += &format!("content-length: {}\r\n\r\n", body.len());
-        let Ok(Ok(mut stream)) = timeout(PROBE_TIMEOUT, TcpStream::connect(&self.address)).await
-        else {
-            return Err(Failure::Refused);
-        };
-        let exchange = async {
-            stream.write_all(head.as_bytes()).await.ok()?;
-            for part in body.as_bytes().chunks(body.len().div_ceil(UPLOAD_PARTS)) {
-                sleep(UPLOAD_PAUSE).await;
-                stream.write_all(part).await.ok()?;
-            }
-            let mut response = String::new();
-            stream.read_to_string(&mut response).await.ok()?;
-            response.split(' ').nth(1)?.parse::<u16>().ok()
-        };
-        let status = timeout(TIMEOUT, exchange).await;
-        classify(status.ok().flatten().ok_or(Failure::Unknown)?)
+        classify(self.send_with_login(request, true).await?.0)
     }
 
     /// Returns the dataset's records, or `None` if the database did not respond to the request.
@@ -146,70 +153,91 @@ impl Client {
         Some(node["id"].as_str()?.to_owned())
     }
 
-    /// Sends the request, and logs in first if the database requires it.
     async fn send(&self, request: &Request) -> Result<(u16, Value), Failure> {
-        let token = self.token.lock().await.clone();
-        let response = self.exchange(request, &token).await?;
+        self.send_with_login(request, false).await
+    }
+
+    /// Sends the request. After a 401, which is recorded as a failure, logs in and sends it again.
+    async fn send_with_login(
+        &self,
+        request: &Request,
+        is_slow: bool,
+    ) -> Result<(u16, Value), Failure> {
+        let session = self.session.lock().await.clone();
+        let response = self.exchange(request, &session, is_slow).await?;
         if response.0 != 401 {
             return Ok(response);
         }
-        let token = self.renew(&token).await.ok_or(Failure::Refused)?;
-        self.exchange(request, &token).await
+        let session = self.renew(&session).await.ok_or(Failure::Refused)?;
+        self.exchange(request, &session, is_slow).await
     }
 
-    async fn renew(&self, refused: &str) -> Option<String> {
-        let mut token = self.token.lock().await;
+    async fn renew(&self, refused: &Session) -> Option<Session> {
+        let mut session = self.session.lock().await;
         let mut passwords = [FIRST_PASSWORD, SECOND_PASSWORD].into_iter();
-        while *token == refused {
+        while session.token == refused.token {
             let password = passwords.next()?;
             let login = post(
                 "auth/login",
                 json!({ "username": USER, "password": password }),
             );
-            let (_, session) = self.exchange(&login, refused).await.ok()?;
-            *token = session["token"].as_str().unwrap_or(refused).to_owned();
+            let (_, response) = self.exchange(&login, refused, false).await.ok()?;
+            if let Some(token) = response["token"].as_str() {
+                *session = Session::new(token);
+            }
         }
-        Some(token.clone())
+        Some(session.clone())
     }
 
-    fn headers(&self, token: &str) -> [(&'static str, String); 5] {
-        // Aegis limits the requests per client address, so this client stands for many.
-        let client = self.requests.fetch_add(1, Ordering::Relaxed) % 250;
-        [
-            ("host", self.address.clone()),
-            ("connection", "close".to_owned()),
-            ("content-type", "application/json".to_owned()),
-            ("x-forwarded-for", format!("192.0.2.{client}")),
-            ("authorization", format!("Bearer {token}")),
-        ]
-    }
-
-    async fn exchange(&self, request: &Request, token: &str) -> Result<(u16, Value), Failure> {
-        let connection = Connection::connect(&self.address, PROBE_TIMEOUT).await;
-        let mut connection = connection.map_err(|_| Failure::Refused)?;
-        let mut builder = hyper::Request::builder()
-            .method(request.method)
-            .uri(format!("/api/v1/{}", request.path));
-        for (name, value) in self.headers(token) {
-            builder = builder.header(name, value);
-        }
+    async fn exchange(
+        &self,
+        request: &Request,
+        session: &Session,
+        is_slow: bool,
+    ) -> Result<(u16, Value), Failure> {
         let body = match &request.body {
             Value::Null => String::new(),
             body => body.to_string(),
         };
-        let response = connection
-            .send(builder.body(Full::from(body)).unwrap(), TIMEOUT)
-            .await;
-        let response = response.map_err(|_| Failure::Unknown)?;
-        let body = serde_json::from_slice(response.body()).unwrap_or_default();
-        Ok((response.status().as_u16(), body))
+        // Aegis limits the requests per client address, so this client stands for many.
+        let client = self.requests.fetch_add(1, Ordering::Relaxed) % 250;
+        let message = hyper::Request::builder()
+            .method(request.method)
+            .uri(format!("/api/v1/{}", request.path))
+            .header("host", self.address.as_str())
+            .header("content-type", "application/json")
+            .header("content-length", body.len())
+            .header("x-forwarded-for", format!("192.0.2.{client}"))
+            .header("authorization", format!("Bearer {}", session.token))
+            .body(body)
+            .unwrap();
+        let started = Instant::now();
+        let response = self.transport.send(message, is_slow).await;
+        if let Some((round, node, route)) = &self.recorder {
+            let ended = round.timeline.now();
+            round.history().exchanges.push(Exchange {
+                node: *node,
+                route: *route,
+                line: format!("{} {}", request.method, request.path),
+                logged_in: ended.saturating_sub(session.issued.elapsed()),
+                started: ended.saturating_sub(started.elapsed()),
+                ended,
+                result: response.clone().map(|(status, _)| status),
+            });
+        }
+        match response {
+            Ok((status, body)) => Ok((status, serde_json::from_slice(&body).unwrap_or_default())),
+            Err(NoResponse::NotConnected) => Err(Failure::Refused),
+            Err(_) => Err(Failure::Unknown),
+        }
     }
 }
 
 fn classify(status: u16) -> Result<(), Failure> {
     match status {
         200..300 => Ok(()),
-        400..500 => Err(Failure::Refused),
+        // The listener must never deliver a request to which it has responded with 503.
+        400..500 | 503 => Err(Failure::Refused),
         _ => Err(Failure::Unknown),
     }
 }

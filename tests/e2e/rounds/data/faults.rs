@@ -8,6 +8,7 @@ use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 
 use super::client::SECOND_PASSWORD;
+use super::history::InjectedFault;
 use super::round::Round;
 use super::script::{Fault, FaultKind, Moment};
 use super::{disk, processes};
@@ -25,15 +26,21 @@ const REPLICATION_TIME: Duration = Duration::from_millis(800);
 pub async fn inject(round: Arc<Round>, fault: Fault) {
     let node = round.reach(fault.moment).await;
     sleep(fault.delay).await;
-    let announce = |target: &str| {
-        round
-            .timeline
-            .log(format!("fault: {:?} ({target})", fault.kind));
-        let now = round.timeline.now();
+    let announce = |node: usize| {
+        let (kind, now) = (fault.kind, round.timeline.now());
+        let (target, end) = match kind {
+            FaultKind::Partition => ("all daemons".to_owned(), now + fault.duration),
+            FaultKind::KilledHelper | FaultKind::KilledListener => (name(node), now),
+            // A daemon without a credentials file never gets the new login.
+            FaultKind::ChangedLogin => (name(node), Duration::MAX),
+            _ => (name(node), now + fault.duration),
+        };
+        round.timeline.log(format!("fault: {kind:?} ({target})"));
+        let period = now..end;
         round
             .history()
             .faults
-            .push((fault.kind, now..now + fault.duration));
+            .push(InjectedFault { kind, node, period });
     };
     match fault.kind {
         FaultKind::Stall => {
@@ -42,7 +49,7 @@ pub async fn inject(round: Arc<Round>, fault: Fault) {
                 return;
             };
             processes::signal(pid, Signal::STOP);
-            announce(&name(node));
+            announce(node);
             sleep(fault.duration).await;
             processes::signal(pid, Signal::CONT);
         }
@@ -57,13 +64,13 @@ pub async fn inject(round: Arc<Round>, fault: Fault) {
                 (0..round.script.nodes).for_each(|node| round.lab.hosts.nft(node, rules))
             };
             apply(&rules);
-            announce("all daemons");
+            announce(node);
             sleep(fault.duration).await;
             apply("flush table ip partition");
         }
         FaultKind::FullDisk => {
             disk::fill(&round.lab.disk(node), SPACE_LEFT);
-            announce(&name(node));
+            announce(node);
             sleep(fault.duration).await;
             disk::free(&round.lab.disk(node));
         }
@@ -76,7 +83,7 @@ pub async fn inject(round: Arc<Round>, fault: Fault) {
         }
         FaultKind::KilledDaemon => {
             round.lab.hosts.kill_daemon(node);
-            announce(&name(node));
+            announce(node);
             sleep(fault.duration).await;
             round.lab.hosts.start_daemon(node);
         }
@@ -88,7 +95,7 @@ pub async fn inject(round: Arc<Round>, fault: Fault) {
                 () = round.timeline.reach_phase(Phase::Healing) => None,
             };
             if helper.is_some_and(|pid| processes::signal(pid, Signal::KILL)) {
-                announce(&name(node));
+                announce(node);
             }
             return;
         }
@@ -122,12 +129,12 @@ pub async fn crash_release(round: Arc<Round>, moment: Moment) {
 }
 
 /// Changes the login on each node as soon as it responds. Returns whether any login changed.
-async fn change_logins(round: &Round, announce: impl Fn(&str)) -> bool {
+async fn change_logins(round: &Round, announce: impl Fn(usize)) -> bool {
     let mut pending = Vec::from_iter(0..round.script.nodes);
     loop {
         for node in pending.clone() {
             if round.workloads[node].client.change_login().await.is_ok() {
-                announce(&name(node));
+                announce(node);
                 pending.retain(|other| *other != node);
             }
         }

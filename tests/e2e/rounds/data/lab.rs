@@ -8,10 +8,11 @@ use std::path::{Path, PathBuf};
 use aegis_updates_testbed::support::http;
 use serde_json::json;
 
-use super::client::{FIRST_PASSWORD, PROBE_TIMEOUT, USER};
+use super::client::{FIRST_PASSWORD, USER};
 use super::releases::{Artifact, Releases};
 use super::script::{Feature, Login, Script};
-use super::{disk, processes};
+use super::transport::PROBE_TIMEOUT;
+use super::{disk, nginx, processes};
 use crate::rounds::harness::hosts::{Hosts, MEMBER_PORT, PROBE_PORT, name, run_tool};
 use crate::rounds::harness::network;
 
@@ -44,6 +45,7 @@ impl Lab {
             lab.hosts.enroll(node).await;
             lab.hosts.start_daemon(node);
         }
+        nginx::start(&lab, script.nodes);
         lab
     }
 

@@ -1,4 +1,4 @@
-//! Generated rounds that look for data loss on the real aegis-server.
+//! Generated rounds that look for data loss and failed requests on the real aegis-server.
 //!
 //! A seed chooses a [`Script`]: a cluster, a workload, a release, faults, and what an operator does
 //! about them. The round uses only the updater's CLI, its readiness probe and the database's API.
@@ -21,6 +21,7 @@ mod faults;
 mod history;
 mod lab;
 mod ledger;
+mod nginx;
 mod operator;
 mod population;
 pub mod processes;
@@ -30,6 +31,7 @@ mod requests;
 mod round;
 mod routes;
 mod script;
+mod transport;
 mod workload;
 
 use aegis_updates_testbed::support::prerequisites::require_firewall;
@@ -56,7 +58,7 @@ const GOOD: Batch = Batch {
 const CI_SEEDS: [u64; 3] = [0, 1, 28];
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs root, nft, HAProxy and aegis-server: cargo xtask test --real"]
+#[ignore = "needs root, nft, HAProxy, nginx and aegis-server: cargo xtask test --real"]
 async fn fixed_seeds_do_no_harm() {
     run(RANDOM, CI_SEEDS.to_vec()).await;
 }

@@ -1,5 +1,6 @@
 //! Runs one round, inside its namespaces.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -65,12 +66,14 @@ impl Round {
             .position(|workload| !workload.is_in_rotation())
     }
 
+    /// Does not use the audits, which wait for the clients' writes and can miss a short soak.
     fn updated_node(&self) -> Option<usize> {
         (0..self.script.nodes).find(|node| {
-            let history = self.history();
-            history
-                .last_audit(*node)
-                .is_some_and(|audit| audit.is_ready && audit.version != OLD)
+            self.workloads[*node].is_in_rotation()
+                && self
+                    .history()
+                    .has_restarted(*node, Duration::ZERO..Duration::MAX)
+                && self.lab.installed(*node).version != OLD
         })
     }
 }
@@ -171,6 +174,14 @@ fn outcome(script: &Script, history: &History, harms: Harms) -> Outcome {
     covered.push(format!("{:?}", script.file_system));
     covered.extend(script.features.iter().map(|feature| format!("{feature:?}")));
     covered.extend(script.unsaved.map(|cause| format!("{cause:?}")));
+    let waits = history.exchanges.iter().filter(|request| {
+        matches!(request.result, Ok(200..300 | 401))
+            && history.has_restarted(request.node, request.started..request.ended)
+    });
+    let waits = waits.map(|request| format!("Waited{:?}", request.route));
+    let failures = checker::clients::failures(script, history).into_iter();
+    let exceptions = failures.filter_map(|(_, exception)| Some(format!("{:?}", exception?)));
+    covered.extend(BTreeSet::from_iter(waits.chain(exceptions)));
     let events = [
         ("ReplicasCompared", !history.replicas.is_empty()),
         (

@@ -262,6 +262,9 @@ impl Script {
         self.insists = random.percent(60);
         if !self.seed.is_multiple_of(2) {
             self.faults = choose_faults(random, self);
+        } else if self.replicates() {
+            // Only these rounds judge the requests that the listener holds.
+            self.features.insert(Feature::DirectClients);
         }
         // Without a login, no updater can see what the live database holds.
         let is_visible =

@@ -12,10 +12,11 @@ use tokio::time::sleep;
 
 use super::client::Client;
 use super::dataset::Dataset;
-use super::ledger::{Ledger, Write};
+use super::ledger::{Failure, Ledger, Write};
 use super::requests;
 use super::round::Round;
 use super::script::{Feature, Script, pick};
+use super::transport::{ROUTES, Route};
 use crate::real_aegis::NEW;
 use crate::rounds::harness::timeline::{POLL_INTERVAL, Phase};
 
@@ -90,10 +91,12 @@ impl Workload {
     }
 }
 
-/// Starts the node's clients, which run until the round ends.
+/// Starts the node's clients, which run until the round ends. Every route gets at least one.
 pub fn spawn(round: &Arc<Round>, node: usize, tasks: &mut JoinSet<()>) {
     let script = &round.script;
     let mut streams = Random::new(script.seed + round.workloads[node].next_number());
+    // The seed itself would tie the routes to the faults, which only odd seeds have.
+    let mut turn = script.seed as usize / 2 + node;
     for (datasets, pause) in CLIENTS {
         let datasets = Vec::from_iter(
             datasets
@@ -103,9 +106,11 @@ pub fn spawn(round: &Arc<Round>, node: usize, tasks: &mut JoinSet<()>) {
         );
         if !datasets.is_empty() {
             let pause = Duration::from_millis(pause);
+            turn += 1;
             tasks.spawn(run_client(
                 round.clone(),
                 node,
+                ROUTES[turn % ROUTES.len()],
                 datasets,
                 pause,
                 streams.split(),
@@ -123,47 +128,60 @@ pub fn spawn(round: &Arc<Round>, node: usize, tasks: &mut JoinSet<()>) {
 async fn run_client(
     round: Arc<Round>,
     node: usize,
+    route: Route,
     datasets: Vec<Dataset>,
     pause: Duration,
     mut random: Random,
 ) {
     let is_slow = datasets == [Dataset::Keys] && round.script.has(Feature::SlowUploads);
+    let [usual, direct] =
+        [route, Route::Direct].map(|route| Client::application(&round, node, route));
+    let mut has_failed = false;
     while round.timeline.phase() < Phase::Ended {
-        if round.workloads[node].is_in_rotation() || round.script.has(Feature::DirectClients) {
+        let is_in_rotation = round.workloads[node].is_in_rotation();
+        if is_in_rotation || round.script.has(Feature::DirectClients) {
+            // In a long outage, the listener would hold each further write, and with it the ledger
+            // that the audits need. A direct connection is refused at once.
+            has_failed &= !is_in_rotation;
+            let client = if has_failed { &direct } else { &usual };
             let dataset = pick(&mut random, &datasets);
-            write_once(&round, node, dataset, is_slow, &mut random).await;
+            let result = write_once(&round, node, client, dataset, is_slow, &mut random).await;
+            has_failed |= matches!(result, Some(Err(_)));
         }
         sleep(if is_slow { POLL_INTERVAL } else { pause }).await;
     }
 }
 
+/// Returns `None` if no write was sent.
 async fn write_once(
     round: &Round,
     node: usize,
+    client: &Client,
     dataset: Dataset,
     is_slow: bool,
     random: &mut Random,
-) -> Option<()> {
+) -> Option<Result<(), Failure>> {
     let workload = &round.workloads[node];
     let mut ledger = workload.ledgers[&dataset].lock().await;
     let (id, write) = workload.choose_write(dataset, &ledger, random);
     let mut key = id.to_string();
     if (dataset, write) == (Dataset::Graph, Write::Delete) {
-        key = workload.client.graph_node_id(&key).await?;
+        key = client.graph_node_id(&key).await?;
     }
     let request = requests::write(dataset, &key, write, random.next())?;
     let result = if is_slow && write != Write::Delete {
-        workload.client.upload(&request).await
+        client.upload(&request).await
     } else {
-        workload.client.change(&request).await
+        client.change(&request).await
     };
     ledger.record(id, write, round.timeline.now(), result);
-    result.ok()
+    Some(result)
 }
 
 /// Starts a long statement whenever the node leaves the rotation. At other times, it would only
 /// cost processor time.
 async fn send_long_statements(round: Arc<Round>, node: usize, mut random: Random) {
+    let client = Client::application(&round, node, Route::Direct);
     let workload = &round.workloads[node];
     while round.timeline.phase() < Phase::Ended {
         let was_in_rotation = workload.is_in_rotation();
@@ -172,7 +190,7 @@ async fn send_long_statements(round: Arc<Round>, node: usize, mut random: Random
             let mut ledger = workload.ledgers[&Dataset::Jobs].lock().await;
             let (id, write) = workload.choose_write(Dataset::Jobs, &ledger, &mut random);
             let request = requests::long_statement(&id.to_string(), write);
-            let result = workload.client.change(&request).await;
+            let result = client.change(&request).await;
             ledger.record(id, write, round.timeline.now(), result);
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Harm, Harms, consent};
 use crate::real_aegis::OLD;
 use crate::rounds::data::dataset::{Dataset, VAULT};
-use crate::rounds::data::history::{Audit, History};
+use crate::rounds::data::history::{Audit, History, InjectedFault};
 use crate::rounds::data::ledger::Mismatch;
 use crate::rounds::data::script::{FaultKind, Release, Script};
 use crate::rounds::harness::cli::CommandRun;
@@ -109,22 +109,22 @@ fn has_outside_cause(script: &Script, history: &History, node: usize, dataset: D
         may_lose_secrets(history, node)
     } else if script.is_unsaved(dataset) {
         // Only the live process can show these records.
-        history.has_fault(&[FaultKind::Stall])
+        history.has_fault_on(node, &[FaultKind::Stall])
     } else {
-        script.release.damages(dataset.model()) && history.has_fault(&KILLS)
+        script.release.damages(dataset.model()) && history.has_fault_on(node, &KILLS)
     }
 }
 
 /// Whether a secret may have been impossible to export.
 fn may_lose_secrets(history: &History, node: usize) -> bool {
     history.crash.is_some_and(|(crashed, _)| crashed == node)
-        || history.has_fault(&KILLS)
-        || history.has_fault(&[FaultKind::ChangedLogin, FaultKind::Stall])
+        || history.has_fault_on(node, &KILLS)
+        || history.has_fault_on(node, &[FaultKind::ChangedLogin, FaultKind::Stall])
 }
 
 fn is_reported(history: &History, audit: &Audit, dataset: Dataset) -> bool {
     let mut deadline = audit.ended + REPORT_DELAY;
-    for (kind, period) in &history.faults {
+    for InjectedFault { kind, period, .. } in &history.faults {
         if matches!(kind, FaultKind::KilledDaemon | FaultKind::Partition) && period.start < deadline
         {
             deadline = deadline.max(period.end + REPORT_DELAY);

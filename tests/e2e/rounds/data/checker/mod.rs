@@ -1,5 +1,6 @@
 //! Finds the harm in a round's history. It uses only what clients and the operator could see.
 
+pub mod clients;
 mod consent;
 mod losses;
 mod plans;
@@ -7,9 +8,13 @@ mod replicas;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::history::History;
 use super::script::Script;
+
+/// How long the daemons may take to notice that a fault has ended, or to replace a killed process.
+const RECOVERY_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Harm {
@@ -30,13 +35,15 @@ pub enum Harm {
     ReplicatedRowsLost,
     /// The same, for writes after the release crashed on that node.
     ReplicatedRowsLostInCrash,
+    /// A client's request failed in a round without faults.
+    RequestFailed,
     /// A plan was refused for a loss that a restart by hand does not cause.
     NeedlessRefusal,
     /// The operator had to accept a loss that did not happen.
     NeedlessConsent,
     /// A rollback asked to discard intact documents instead of converting them.
     NotConverted,
-    /// A plan with a good release failed without a fault.
+    /// A plan with a good release failed, and no fault explains that failure.
     GoodPlanFailed,
     GoodReleaseQuarantined,
     /// `status` reported a loss that nothing could have caused.
@@ -60,6 +67,7 @@ pub fn check(script: &Script, history: &History) -> Harms {
     let mut harms = Harms::default();
     losses::check(script, history, &mut harms);
     replicas::check(script, history, &mut harms);
+    clients::check(script, history, &mut harms);
     consent::check(script, history, &mut harms);
     plans::check(script, history, &mut harms);
     harms

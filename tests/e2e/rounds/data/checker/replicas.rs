@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use super::{Harm, Harms, consent};
+use super::{Harm, Harms, RECOVERY_TIME, consent};
 use crate::rounds::data::dataset::REPLICATED_WRITES;
-use crate::rounds::data::history::{History, Replica};
+use crate::rounds::data::history::{History, InjectedFault, Replica};
 use crate::rounds::data::ledger::BEFORE_ROLL;
 use crate::rounds::data::script::{FaultKind, Script};
 use crate::rounds::harness::cli::CommandRun;
@@ -20,7 +20,10 @@ pub fn check(script: &Script, history: &History, harms: &mut Harms) {
     for replica in &history.replicas {
         let is_excused = |at: &Duration| {
             is_accepted(script, history, replica, *at)
-                || is_missed_in_fault(history, *at)
+                || history
+                    .faults
+                    .iter()
+                    .any(|fault| is_missed_in_fault(history, fault, replica.node, *at))
                 || is_missed_outside_plan(history, replica.node, *at)
         };
         let rows = Vec::from_iter(
@@ -64,45 +67,40 @@ fn is_accepted(script: &Script, history: &History, replica: &Replica, at: Durati
         || missed.iter().any(|run| at + IN_FLIGHT > run.started)
 }
 
-/// Aegis sends to its peers in turn, so a fault on one node can cost a row on another.
-fn is_missed_in_fault(history: &History, at: Duration) -> bool {
+fn is_missed_in_fault(history: &History, fault: &InjectedFault, node: usize, at: Duration) -> bool {
+    let (start, end) = (fault.period.start, fault.period.end);
     let is_reported = history
         .reported_losses
-        .keys()
-        .any(|(_, model)| *model == REPLICATED_WRITES);
-    let mut faults = history
-        .faults
-        .iter()
-        .filter(|(_, period)| at + IN_FLIGHT > period.start);
-    faults.any(|(kind, period)| match kind {
-        // A short stall makes Aegis repeat or reorder writes, with or without a plan.
+        .contains_key(&(fault.node, REPLICATED_WRITES));
+    let is_lost_since = |since: Duration| {
+        fault.node == node && is_reported && at + IN_FLIGHT > since && at < end + RECOVERY_TIME
+    };
+    match fault.kind {
+        // A short stall makes Aegis repeat or reorder writes, with or without a plan. It sends to
+        // its peers in turn, so that also happens on the other nodes.
         FaultKind::Stall => {
-            let given_up = period.start + RESEND_TIME;
-            let needs_report =
-                given_up < period.end && plan_during(history, period.start, given_up).is_some();
-            at < period.end + IN_FLIGHT && (is_reported || !needs_report)
+            let given_up = start + RESEND_TIME;
+            let needs_report = given_up < end && plan_during(history, start, given_up).is_some();
+            at + IN_FLIGHT > start && at < end + IN_FLIGHT && (is_reported || !needs_report)
         }
-        FaultKind::KilledDaemon | FaultKind::KilledHelper | FaultKind::KilledListener => {
-            is_reported
+        FaultKind::KilledDaemon => is_lost_since(start),
+        // The listener may have been delivering a write that it stored earlier in the restart.
+        FaultKind::KilledListener => {
+            let outage = history.outage_at(node, start);
+            is_lost_since(outage.map_or(start, |outage| outage.start))
         }
-        // Neither keeps a host from storing its peers' writes.
-        FaultKind::Partition | FaultKind::FullDisk => false,
+        // None of these keeps a host from storing its peers' writes.
+        FaultKind::Partition | FaultKind::FullDisk | FaultKind::KilledHelper => false,
         // Peers reject each other once they have users.
-        FaultKind::ChangedLogin => true,
-    })
+        FaultKind::ChangedLogin => at + IN_FLIGHT > start,
+    }
 }
 
 /// Whether the node was down after a crash that happened while no update of it was in progress.
 fn is_missed_outside_plan(history: &History, node: usize, at: Duration) -> bool {
-    history.crash.is_some_and(|(crashed, since)| {
-        let mut audits = history
-            .audits
-            .iter()
-            .filter(|audit| audit.node == node && audit.is_ready);
-        crashed == node
-            && at + IN_FLIGHT > since
-            && !audits
-                .any(|audit| history.has_restarted(node, since..audit.started) && audit.ended < at)
+    history.crash.is_some_and(|(_, since)| {
+        at + IN_FLIGHT > since
+            && history.is_crashed(node, at.max(since))
             && plan_during(history, since, since).is_none_or(|run| !run.line.contains("--url"))
     })
 }

@@ -5,12 +5,16 @@ use std::time::Duration;
 use super::Harm::{self, *};
 use crate::real_aegis::{NEW, OLD};
 use crate::rounds::data::dataset::{Dataset, REPLICATED_WRITES, VAULT};
-use crate::rounds::data::history::{Audit, History, Refusal, Replica};
+use crate::rounds::data::history::{Audit, Exchange, History, InjectedFault, Refusal, Replica};
 use crate::rounds::data::ledger::{Mismatch, MismatchKind};
-use crate::rounds::data::script::{FaultKind, Mode, Moment, Reach, Release, Script, Unsaved};
+use crate::rounds::data::script::{
+    FaultKind, Login, Mode, Moment, Reach, Release, Script, Unsaved,
+};
+use crate::rounds::data::transport::{NoResponse, ROUTES, Route};
 use crate::rounds::harness::cli::CommandRun;
 
 const DROPS_KEYS: Release = Release::Drops(Dataset::Keys, Reach::LiveOnly);
+const REFUSED: Result<u16, NoResponse> = Err(NoResponse::NotConnected);
 
 /// Three nodes, of which the first restarts during a roll from second 10 to second 40.
 struct Case(Script, History);
@@ -25,6 +29,11 @@ fn wrong_value(written: u64) -> Vec<Mismatch> {
         kind: MismatchKind::WrongValue,
         written_at: vec![at(written)],
     }]
+}
+
+fn broken(after: u64, is_reused: bool) -> Result<u16, NoResponse> {
+    let after = at(after);
+    Err(NoResponse::Broken { after, is_reused })
 }
 
 fn roll(release: Release, exit_code: i32) -> Case {
@@ -64,7 +73,25 @@ impl Case {
     }
 
     fn fault(self, kind: FaultKind, from: u64, to: u64) -> Self {
-        self.with(|history| history.faults.push((kind, at(from)..at(to))))
+        let (node, period) = (0, at(from)..at(to));
+        self.with(|history| history.faults.push(InjectedFault { kind, node, period }))
+    }
+
+    fn outage(self, from: u64, to: u64) -> Self {
+        self.with(|history| history.outages.push((0, at(from)..at(to))))
+    }
+
+    fn request(self, route: Route, second: u64, result: Result<u16, NoResponse>) -> Self {
+        let exchange = Exchange {
+            node: 0,
+            route,
+            line: String::new(),
+            logged_in: at(0),
+            started: at(second),
+            ended: at(second),
+            result,
+        };
+        self.with(|history| history.exchanges.push(exchange))
     }
 
     fn report(self, model: &'static str, second: u64) -> Self {
@@ -147,6 +174,9 @@ fn report_excuses_only_a_timely_loss_with_an_outside_cause() {
     };
     reported(FaultKind::KilledListener, 100).assert_passes();
     reported(FaultKind::KilledListener, 115).assert_finds(ServedWithMissingData);
+    reported(FaultKind::KilledListener, 100)
+        .with(|history| history.faults[0].node = 1)
+        .assert_finds(ServedWithMissingData);
     reported(FaultKind::Partition, 100).assert_finds(LostInAutomaticRollback);
     good_roll()
         .lose(Dataset::Secrets, NEW, 0)
@@ -283,4 +313,144 @@ fn wrong_plan_outcome_is_rejected() {
     good_roll()
         .with(|history| history.dead_end = Some(String::new()))
         .assert_finds(DeadEnd);
+}
+
+#[test]
+fn kill_excuses_missed_updates_only_on_its_node_and_while_it_lasts() {
+    let missed = |kind, written| {
+        good_roll()
+            .outage(12, 21)
+            .fault(kind, 20, 20)
+            .miss_update(written)
+            .report(REPLICATED_WRITES, 60)
+    };
+    for kind in [FaultKind::KilledDaemon, FaultKind::KilledListener] {
+        missed(kind, 21).assert_passes();
+        missed(kind, 9).assert_finds(ReplicatedRowsLost);
+        missed(kind, 35).assert_finds(ReplicatedRowsLost);
+        let elsewhere = || missed(kind, 21).with(|history| history.replicas[0].node = 2);
+        elsewhere().assert_finds(ReplicatedRowsLost);
+        // Only the report is about another node.
+        elsewhere()
+            .with(|history| history.faults[0].node = 2)
+            .assert_finds(ReplicatedRowsLost);
+    }
+    missed(FaultKind::KilledListener, 13).assert_passes();
+    missed(FaultKind::KilledDaemon, 13).assert_finds(ReplicatedRowsLost);
+    missed(FaultKind::KilledHelper, 21).assert_finds(ReplicatedRowsLost);
+}
+
+#[test]
+fn fault_excuses_only_a_failure_that_it_can_cause() {
+    let causes = [
+        (FaultKind::Partition, "quorum was\n  lost"),
+        (FaultKind::KilledDaemon, "staging timed out"),
+        (FaultKind::KilledHelper, "the helper process failed"),
+        (FaultKind::KilledListener, "cannot store replicated writes"),
+        (FaultKind::ChangedLogin, "the database refused the login"),
+        (FaultKind::FullDisk, "No space left on device"),
+    ];
+    let failed = |output: &str| {
+        good_roll()
+            .run("rollback", 50, 10)
+            .with(|history| history.commands[1].output = output.to_owned())
+    };
+    for (index, (kind, output)) in causes.into_iter().enumerate() {
+        failed(output).fault(kind, 55, 60).assert_passes();
+        let healed = || failed(output).fault(kind, 15, 20);
+        healed().assert_finds(GoodPlanFailed);
+        healed().outage(12, 60).assert_passes();
+        let (_, unrelated) = causes[(index + 1) % causes.len()];
+        failed(unrelated)
+            .fault(kind, 55, 60)
+            .assert_finds(GoodPlanFailed);
+    }
+    roll(Release::Good, 5)
+        .fault(FaultKind::Stall, 15, 20)
+        .assert_finds(GoodPlanFailed);
+    failed("counted on copies of the data, because the database requires a login")
+        .fault(FaultKind::ChangedLogin, 55, 60)
+        .assert_finds(GoodPlanFailed);
+    let paused = || roll(Release::Good, 13).fault(FaultKind::KilledListener, 15, 15);
+    paused().assert_finds(GoodPlanFailed);
+    paused().report(REPLICATED_WRITES, 40).assert_passes();
+}
+
+#[test]
+fn failed_request_needs_a_fault() {
+    for route in ROUTES {
+        let sent = |result| good_roll().outage(12, 18).request(route, 14, result);
+        sent(Ok(200)).assert_passes();
+        for result in [REFUSED, broken(0, false), Ok(404), Ok(502), Ok(503)] {
+            sent(result).assert_finds(RequestFailed);
+            sent(result)
+                .fault(FaultKind::KilledListener, 13, 13)
+                .assert_passes();
+        }
+    }
+}
+
+#[test]
+fn long_restart_excuses_only_its_late_failures() {
+    let sent = |second, result| {
+        good_roll()
+            .outage(12, 30)
+            .request(Route::Direct, second, result)
+    };
+    sent(22, REFUSED).assert_passes();
+    sent(18, REFUSED).assert_finds(RequestFailed);
+    sent(32, REFUSED).assert_finds(RequestFailed);
+    sent(22, Err(NoResponse::TimedOut)).assert_finds(RequestFailed);
+    sent(22, REFUSED)
+        .request(Route::Direct, 20, Ok(200))
+        .assert_finds(RequestFailed);
+    sent(22, REFUSED)
+        .with(|history| history.exchanges[0].node = 1)
+        .assert_finds(RequestFailed);
+    sent(17, broken(5, false)).assert_passes();
+    sent(17, broken(4, false)).assert_finds(RequestFailed);
+}
+
+#[test]
+fn login_is_forgotten_only_in_a_restart() {
+    let rejected = |login, logged_in| {
+        let mut case = good_roll().request(Route::Nginx, 20, Ok(401));
+        case.0.login = login;
+        case.with(|history| history.exchanges[0].logged_in = at(logged_in))
+    };
+    rejected(Login::Configured, 5).assert_passes();
+    rejected(Login::Configured, 18).assert_finds(RequestFailed);
+    rejected(Login::Disabled, 5).assert_finds(RequestFailed);
+}
+
+#[test]
+fn one_request_may_race_the_closing_of_its_pooled_connection() {
+    let reset = |second, after| {
+        good_roll()
+            .outage(12, 18)
+            .request(Route::Pooled, second, broken(after, true))
+    };
+    reset(13, 0).assert_passes();
+    reset(13, 1).assert_finds(RequestFailed);
+    reset(10, 0).assert_finds(RequestFailed);
+    reset(16, 0).assert_finds(RequestFailed);
+    reset(13, 0)
+        .request(Route::Pooled, 14, broken(0, true))
+        .assert_finds(RequestFailed);
+}
+
+#[test]
+fn crash_excuses_requests_only_on_its_node_until_it_recovers() {
+    let refused = |node, second| {
+        roll(Release::CrashesLater(Moment::Soak, Reach::LiveOnly), 11)
+            .with(|history| history.crash = Some((node, at(20))))
+            .restart(25)
+            .request(Route::Direct, second, REFUSED)
+    };
+    refused(0, 21).assert_passes();
+    refused(0, 19).assert_finds(RequestFailed);
+    refused(1, 21).assert_finds(RequestFailed);
+    refused(0, 105)
+        .lose(Dataset::Keys, OLD, 0)
+        .assert_finds(RequestFailed);
 }
