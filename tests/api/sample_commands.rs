@@ -138,6 +138,7 @@ fn edit_commands(plan: PlanId) -> [Command; 3] {
             deadlines,
             source,
             revision: None,
+            kept_waits: Default::default(),
         })
     })
 }

@@ -312,7 +312,10 @@ impl RealHost {
                 timeout,
             },
             Drain => Effect::Drain { hooks, timeout },
-            WaitDrained => Effect::WaitDrained { timeout },
+            WaitDrained => Effect::WaitDrained {
+                timeout,
+                only_running: false,
+            },
             Flush => Effect::Flush {
                 for_reboot: false,
                 timeout,

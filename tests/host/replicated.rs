@@ -11,6 +11,7 @@ use aegis_updates_core::host_machine::Effect;
 use aegis_updates_host::adapter::{Adapter, Http};
 use aegis_updates_host::agent::effects::HostEffects;
 use aegis_updates_host::agent::ledger_file::LedgerFile;
+use aegis_updates_host::availability::readiness::{self, ReadinessSwitch};
 use aegis_updates_host::binary::FetchConfig;
 use aegis_updates_host::copies::{DataDir, Store};
 use aegis_updates_host::executor::{Executor, HostPaths};
@@ -54,6 +55,8 @@ pub fn protector(root: &Path, port: &Port, settings: Value) -> Protector {
         data_dir: Some(root.join("data")),
         configured_launch: Arc::new(|| None),
         carries_secrets: false,
+        clients_wait: true,
+        readiness: ReadinessSwitch::new(readiness::State::Ready, ""),
         memory: Default::default(),
     }
 }

@@ -237,6 +237,7 @@ pub fn run_command(world: &mut World, command: &str) -> Result<(), String> {
                     ..world.config.strategy.clone()
                 },
                 data: data_policy(flags),
+                kept_waits: Default::default(),
             };
             return create_and_execute(world, spec);
         }
@@ -362,6 +363,7 @@ fn roll(world: &mut World, version: &str, flags: &[&str]) -> Result<(), String> 
         nodes: None,
         strategy,
         data: data_policy(flags),
+        kept_waits: Default::default(),
     };
     create_and_execute(world, spec)
 }

@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 
 use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::plans::balancer_waits::BalancerWait;
 use aegis_updates_core::plans::gates::BlockedGate;
 use aegis_updates_core::plans::spec::Kind;
 use aegis_updates_core::plans::strategy::Strategy;
@@ -178,7 +179,7 @@ impl CreatePlan {
             skip_rehearsal: policy.skip_rehearsal,
             rehearse_only: policy.rehearse_only,
             irreversible: plan.point_of_no_return.is_some(),
-            strategy: Some(strategy_json(&plan.strategy)),
+            strategy: Some(as_requested(&plan.strategy, &plan.kept_waits)),
             ..Self::new(Kind::Update)
         }
     }
@@ -198,7 +199,7 @@ impl CreatePlan {
         // one.
         old_strategy.snapshot &= plan.snapshot.is_none();
         let overrides = self.strategy.unwrap_or_else(|| serde_json::json!({}));
-        self.strategy = Some(inherit_strategy(&old_strategy, overrides));
+        self.strategy = Some(inherit_strategy(&old_strategy, &plan.kept_waits, overrides));
         self
     }
 }
@@ -220,7 +221,11 @@ pub fn strategy_json(flags: &impl Serialize) -> Value {
 /// inherited, because they were granted for one release. From a hard fork, which stops all nodes at
 /// once, only the deadlines are inherited, because its other settings do not suit an ordinary
 /// update.
-pub fn inherit_strategy(old_strategy: &Strategy, overrides: Value) -> Value {
+pub fn inherit_strategy(
+    old_strategy: &Strategy,
+    kept_waits: &[BalancerWait],
+    overrides: Value,
+) -> Value {
     let base = if old_strategy.hard_fork {
         Strategy {
             deadlines: old_strategy.deadlines.clone(),
@@ -233,9 +238,24 @@ pub fn inherit_strategy(old_strategy: &Strategy, overrides: Value) -> Value {
             ..old_strategy.clone()
         }
     };
-    let mut merged = strategy_json(&base);
+    let mut merged = as_requested(&base, kept_waits);
     merge_json(&mut merged, overrides);
     merged
+}
+
+/// Converts a plan's strategy to a request. A wait that a request names is never skipped, so this
+/// omits those that the operator did not set.
+fn as_requested(strategy: &Strategy, kept_waits: &[BalancerWait]) -> Value {
+    let mut request = strategy_json(strategy);
+    for wait in BalancerWait::ALL {
+        if wait.is_default(&strategy.deadlines)
+            && !kept_waits.contains(&wait)
+            && let Some(deadlines) = request["deadlines"].as_object_mut()
+        {
+            deadlines.remove(wait.field());
+        }
+    }
+    request
 }
 
 /// Merges `overrides` into `merged`, recursing into objects.

@@ -24,6 +24,7 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::{NodeName, PlanId, SnapshotId};
 use aegis_updates_core::decision::attention::check_pending_plan;
+use aegis_updates_core::plans::balancer_waits::BalancerWait;
 use aegis_updates_core::plans::cost::Cost;
 use aegis_updates_core::plans::data_policy::DataPolicy;
 use aegis_updates_core::plans::progress::{Progress, Step};
@@ -80,6 +81,9 @@ pub struct Plan {
     pub data_policy: Option<DataPolicy>,
     /// The losses that an operator accepted when rolling the plan back while it was active.
     pub rollback_data_policy: Option<DataPolicy>,
+    /// The waits that the operator set to their default value. No host skips them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept_waits: Vec<BalancerWait>,
     /// Whether the plan has passed its point of no return. Null if the plan is reversible.
     pub point_of_no_return: Option<NoReturn>,
     /// The identity epoch in which the plan must start.
@@ -239,6 +243,7 @@ impl Plan {
             back_up_data: plan.backs_up_data(),
             data_policy: plan.data.clone(),
             rollback_data_policy: plan.rollback_data.clone(),
+            kept_waits: plan.kept_waits.iter().copied().collect(),
             point_of_no_return: NoReturn::from_plan(plan),
             epoch_fence: plan.epoch_fence,
             snapshot: plan.snapshot,

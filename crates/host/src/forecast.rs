@@ -1,10 +1,10 @@
-//! Finds the reasons for which this host's data checks would refuse any restart. It changes nothing,
-//! and reports nothing that it could not determine.
+//! Finds the reasons for which this host's data checks would refuse any restart, and what clients would
+//! see. It changes nothing, and reports nothing that it could not determine.
 
 use std::collections::BTreeSet;
 
 use aegis_updates_core::data::reading::Reading;
-use aegis_updates_core::decision::forecast::Forecast;
+use aegis_updates_core::decision::forecast::{ClientImpact, Forecast};
 
 use crate::adapter::aegis::count::{Context, KnownItems, Server};
 use crate::helper::Job;
@@ -13,6 +13,7 @@ use crate::installation::install::Install;
 use crate::process::launch::{Launch, argument};
 use crate::process::proc;
 use crate::protection::catalog::Catalog;
+use crate::protection::peers::local_settings;
 use crate::protection::preview::DataPreview;
 use crate::storage::files::run_blocking;
 use crate::system::wall_clock::unix_ms;
@@ -23,6 +24,9 @@ pub struct Forecaster<'a> {
     pub install: &'a Install,
     /// The database's port.
     pub port: u16,
+    /// `host:port` at which the daemon reaches the database.
+    pub address: &'a str,
+    pub clients_wait: bool,
 }
 
 impl Forecaster<'_> {
@@ -36,14 +40,36 @@ impl Forecaster<'_> {
             forecast.erases = self.erased_models(&launch).await;
         }
         // Without warnings, both probes have just passed.
-        if !self.preview.warnings().await.is_empty() && adapter.is_countable().await == Some(true) {
-            forecast.cannot_rehearse =
-                !is_in_memory && self.is_unavailable(Job::ProbeSandbox).await;
-            forecast.misses_writes = argument(&launch.arguments, &["--peers"])
-                .is_some_and(|it| !it.is_empty())
-                && adapter.accepts_replication().await == Some(true)
-                && self.is_unavailable(Job::ProbeListener).await;
+        let may_fail = !self.preview.warnings().await.is_empty();
+        let is_countable = if may_fail {
+            adapter.is_countable().await
+        } else {
+            Some(true)
+        };
+        if is_countable != Some(true) {
+            // Only the data checks shut clients out.
+            forecast.clients = (is_countable.is_some() && adapter.can_refuse_clients())
+                .then_some(ClientImpact::Unprotected);
+            return forecast;
         }
+        forecast.cannot_rehearse =
+            may_fail && !is_in_memory && self.is_unavailable(Job::ProbeSandbox).await;
+        if !adapter.can_refuse_clients() {
+            return forecast;
+        }
+        let cannot_listen = may_fail && self.is_unavailable(Job::ProbeListener).await;
+        forecast.misses_writes = cannot_listen
+            && argument(&launch.arguments, &["--peers"]).is_some_and(|it| !it.is_empty())
+            && adapter.accepts_replication().await == Some(true);
+        let settings = local_settings(self.address, Some(&launch)).await.ok();
+        forecast.clients =
+            settings.map(
+                |it| match (it.refuses_clients && !cannot_listen, self.clients_wait) {
+                    (false, _) => ClientImpact::Unprotected,
+                    (true, false) => ClientImpact::Refused,
+                    (true, true) => ClientImpact::Wait,
+                },
+            );
         forecast
     }
 
@@ -65,7 +91,7 @@ impl Forecaster<'_> {
             && Location::find(adapter, data_dir.as_ref(), launch, &helper.directory).is_none()
     }
 
-    async fn launch(&self) -> Option<Launch> {
+    pub async fn launch(&self) -> Option<Launch> {
         let (install, port) = (self.install.clone(), self.port);
         run_blocking(move || Launch::from_pid(proc::find_database(&install, port)?)).await
     }

@@ -142,6 +142,7 @@ impl Client {
             nodes: None,
             strategy: self.cluster.config.strategy.clone(),
             data: Default::default(),
+            kept_waits: Default::default(),
         };
         // The plan has no ID yet, so 0 is a placeholder.
         self.submit_plan_command(PlanId(0), "create", Command::CreatePlan(spec))

@@ -46,7 +46,12 @@ async fn crash_during_the_soak_loses_nothing_and_unprotected_outage_is_reported(
     // The bystander restarts while it has neither a daemon nor a listener.
     let host = &mut aegis.cluster.hosts[bystander];
     host.kill().await.unwrap();
-    expire_lease(&host.directory).await;
+    assert!(
+        !host
+            .directory
+            .join("updater/data-checks/writes/marker")
+            .exists()
+    );
     crash(&host.database_dir()).await;
     wait_until(WAIT_TIMEOUT, "the bystander is back", async || {
         aegis.nodes[bystander].get("tables").await.is_ok()
@@ -209,11 +214,10 @@ async fn restart_with_direct_clients(host: &str) {
     );
 }
 
-/// Ages the lease of a host whose daemon is down, and waits until its listener has ended.
+/// Ends the lease of a host whose daemon is down, and waits until its listener has ended.
 async fn expire_lease(host: &Path) {
     let writes = host.join("updater/data-checks/writes");
-    let lease = fs::File::open(writes.join("lease")).unwrap();
-    lease.set_modified(std::time::UNIX_EPOCH).unwrap();
+    fs::remove_file(writes.join("lease")).unwrap();
     wait_until(WAIT_TIMEOUT, "the listener ends", async || {
         !writes.join("marker").exists()
     })

@@ -249,6 +249,7 @@ impl Model {
             nodes: Some([name(0), name(1)].into()),
             strategy: strategy(),
             data: Default::default(),
+            kept_waits: Default::default(),
         };
         self.append(admin.clone(), Command::CreatePlan(spec));
         let execute = Command::ExecutePlan(ExecutePlan {

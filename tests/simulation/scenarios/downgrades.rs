@@ -31,6 +31,7 @@ fn create_plan(version: &str, allow_downgrade: bool) -> Command {
             ..Strategy::default()
         },
         data: Default::default(),
+        kept_waits: Default::default(),
     })
 }
 

@@ -109,6 +109,7 @@ fn render_roll_prompt(world: &World) -> Vec<String> {
         nodes: None,
         strategy: Strategy::default(),
         data: Default::default(),
+        kept_waits: Default::default(),
     };
     let mut preview = predict(state, &view, &spec);
     let refused = preview.refused.take().map(Problem::from);

@@ -107,6 +107,7 @@ impl Log {
             nodes: None,
             strategy,
             data: Default::default(),
+            kept_waits: Default::default(),
         }));
     }
 

@@ -160,6 +160,7 @@ fn edits_and_expiry(log: &mut Log) {
             sha256: Digest::of(b"other"),
         }),
         revision: None,
+        kept_waits: Default::default(),
     });
     // Creating another plan expires the first, which was never executed.
     log.wall_ms += PENDING_EXPIRY.0 + 1;

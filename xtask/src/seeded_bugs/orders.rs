@@ -168,8 +168,8 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     patch(
         "no-drain-grace",
         "crates/core/src/host_machine/drain.rs",
-        "deadlines.drain_grace) {",
-        "deadlines.drain_grace) && !PLANTED {",
+        "if !context.balancers_follow(",
+        "if !PLANTED && !context.balancers_follow(",
     ),
     // An automatic rollback discards client writes.
     patch(

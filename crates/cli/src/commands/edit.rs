@@ -151,6 +151,7 @@ async fn requested_fields(session: &Session, id: &str) -> Result<BTreeMap<String
         strategy,
         data_policy,
         rollback_data_policy,
+        kept_waits,
         takes_back,
         // Not requested: identity, progress and outcome.
         id: _,
@@ -190,6 +191,7 @@ async fn requested_fields(session: &Session, id: &str) -> Result<BTreeMap<String
         "back_up_data": back_up_data,
         "irreversible": point_of_no_return.is_some(),
         "strategy": strategy,
+        "kept_waits": kept_waits,
         // A pending plan stores no policy if it has the default one.
         "data": data_policy.unwrap_or_default(),
         "rollback_accept_loss": rollback_data_policy.unwrap_or_default().accept_loss,

@@ -1,6 +1,6 @@
-//! Explains a plan that its hosts are known to refuse, with the commands that they would accept.
+//! Explains what a plan's hosts already know: what clients will see, and why they would refuse it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_api::member::PreviewNode;
 use aegis_updates_api::plans::Preview;
@@ -13,6 +13,23 @@ use crate::output::term::{self, note};
 
 /// The flags that `--nodes` replaces.
 const SELECTORS: [&str; 3] = ["--nodes", "--scope", "--labels"];
+
+/// Returns a line for each way in which the restarts affect clients.
+pub(super) fn describe_clients(preview: &Preview) -> String {
+    let mut nodes = BTreeMap::<_, Vec<_>>::new();
+    for node in preview.waves.iter().flatten() {
+        if let Some(impact) = node.forecast.clients {
+            nodes
+                .entry(impact.description())
+                .or_default()
+                .push(node.node.as_str());
+        }
+    }
+    let line = |(impact, nodes): (&str, Vec<&str>)| {
+        format!("Direct clients of {}: {impact}\n", format_names(&nodes))
+    };
+    nodes.into_iter().map(line).collect()
+}
 
 pub(super) struct KnownRefusal<'a> {
     refusing: Vec<&'a PreviewNode>,

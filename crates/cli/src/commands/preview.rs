@@ -102,6 +102,9 @@ fn print_preview(session: &Session, response: &Preview) {
             "the leadership of aegis-updates will be transferred to {new_leader} before that leader's node is updated"
         );
     }
+    for line in super::forecast::describe_clients(response).lines() {
+        note!("{line}");
+    }
     for caution in &response.cautions {
         note!("warning: {caution}");
     }

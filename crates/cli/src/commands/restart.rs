@@ -82,7 +82,10 @@ pub(crate) fn describe_preview(preview: &Preview) -> Result<String, String> {
     );
     let description =
         format!("Restart with the current settings, {pace}: {names}; takes about {duration}");
-    Ok(with_warnings(description, &preview.cautions))
+    Ok(with_warnings(
+        super::forecast::describe_clients(preview) + &description,
+        &preview.cautions,
+    ))
 }
 
 #[cfg(test)]

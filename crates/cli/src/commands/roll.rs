@@ -483,7 +483,10 @@ pub fn previewed(preview: &Preview, to: &str) -> Result<String, String> {
         "{release}Roll {}; takes about {duration}",
         description(preview, to)
     );
-    Ok(with_warnings(description, &preview.cautions))
+    Ok(with_warnings(
+        super::forecast::describe_clients(preview) + &description,
+        &preview.cautions,
+    ))
 }
 
 /// States which file the plan would install, and why that one.

@@ -212,7 +212,7 @@ mod tests {
         let previous = strategy(&["--soak", "5s", "--canary", "1", "--allow-downgrade"]);
         let overrides = json!({ "deadlines": { "stop": "9s" } });
         let successor_of = |previous| {
-            serde_json::from_value::<Strategy>(inherit_strategy(previous, overrides.clone()))
+            serde_json::from_value::<Strategy>(inherit_strategy(previous, &[], overrides.clone()))
         };
         let deadline_flags = ["--soak", "5s", "--stop-timeout", "9s"];
         let expected = strategy(&[&deadline_flags[..], &["--canary", "1"]].concat());

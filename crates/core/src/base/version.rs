@@ -42,6 +42,8 @@ impl Cluster {
     /// Keeps a removed node's labels, losses and rollback target until it joins again, and lets a
     /// plan that allows drift clear it.
     pub const FOURTH: Self = Self(4);
+    /// Records which waits of a plan the operator has set.
+    pub const FIFTH: Self = Self(5);
 }
 
 impl Default for Cluster {
@@ -54,7 +56,7 @@ impl Supported {
     /// The range that this build supports.
     pub const THIS_BUILD: Self = Self {
         oldest: Cluster::FIRST,
-        newest: Cluster::FOURTH,
+        newest: Cluster::FIFTH,
     };
 
     /// The range assumed for a daemon that does not report one.

@@ -15,13 +15,18 @@ use super::status::{LossCause, LostData};
 use crate::base::ids::{NodeName, PlanId};
 use crate::plans::data_policy::REPLICATED_WRITES;
 use crate::plans::plan::Plan;
+use crate::plans::progress::{Progress, Status};
 use crate::plans::spec::Kind;
 
+/// How long a peer waits for a response. After a longer pause, a write may be missing or repeated.
+pub const PAUSE_MAX_MS: u64 = 5_000;
 /// Each attempt waits 5 s for a response, so the last one begins after this long.
 const LAST_ATTEMPT_MS: u64 = 10_000;
 const GIVES_UP_MS: u64 = 15_000;
 /// Time in which the daemon made no observation does not count as a stall beyond this.
 const SAMPLE_GAP_MAX_MS: u64 = 2_000;
+
+const RATE_LIMIT: &str = "Aegis itself drops replicated writes above 100 statements a minute, and never replicates transactions or statements with parameters";
 
 /// What a host needs to know about an active plan that may restart its database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,6 +37,8 @@ pub struct ActivePlan {
     /// therefore keeps a possible loss until the plan has ended, paused or begun its rollback.
     /// Meanwhile, its health samples show the loss.
     pub defers_reports: bool,
+    /// The node's update or rollback has been granted, and has not ended.
+    pub is_node_in_progress: bool,
 }
 
 impl ActivePlan {
@@ -39,11 +46,26 @@ impl ActivePlan {
     pub fn of(plan: &Plan, node: &NodeName) -> Option<Self> {
         let policy = plan.data.as_ref().filter(|policy| !policy.rehearse_only)?;
         let mut policies = plan.rollback_data.iter().chain([policy]);
+        let is_granted = |it: &Progress| {
+            matches!(
+                it.status,
+                Status::Updating { .. } | Status::RollingBack { .. }
+            )
+        };
         (plan.kind != Kind::Drain && plan.backup_to_restore(node).is_none()).then(|| Self {
             id: plan.id,
             accepts_loss: policies.any(|policy| policy.accepts(REPLICATED_WRITES)),
             defers_reports: plan.is_advancing() && plan.can_roll_back(),
+            is_node_in_progress: plan.nodes.get(node).is_some_and(is_granted),
         })
+    }
+
+    /// Whether the listener runs, given the last plan that stopped this database.
+    ///
+    /// The standby exists for a crash of what the plan has started. On another node, an operator may
+    /// be replacing the data with a peer's, and a replay would apply those writes twice.
+    pub fn needs_listener(self, restarted_by: Option<PlanId>) -> bool {
+        self.is_node_in_progress || restarted_by == Some(self.id)
     }
 }
 
@@ -121,6 +143,8 @@ pub struct Report {
     pub interrupted: bool,
     /// New writes were let past the stored ones, because the replay could not catch up.
     pub reordered: bool,
+    /// The listener did not run for longer than a peer waits, as on a suspended host.
+    pub paused: bool,
 }
 
 impl Report {
@@ -133,6 +157,7 @@ impl Report {
             (self.dropped > 0).then_some(Note::StoreFull(self.dropped)),
             self.interrupted.then_some(Note::Interrupted),
             self.reordered.then_some(Note::Reordered),
+            self.paused.then_some(Note::Paused),
         ];
         notes.into_iter().flatten().collect()
     }
@@ -147,6 +172,9 @@ pub enum Note {
     StoreFull(u64),
     Interrupted,
     Reordered,
+    Paused,
+    /// It is unknown from which address this peer connects, so its writes may have waited as a client's do.
+    Unmeasured(String),
     Down,
     Hung {
         for_ms: u64,
@@ -169,7 +197,11 @@ impl Note {
             Self::Rejected(writes, _) | Self::InDoubt(writes, _) => {
                 (Some(*writes), LossCause::Interrupted)
             }
-            Self::Interrupted | Self::Down | Self::Hung { .. } => (None, LossCause::Interrupted),
+            Self::Interrupted
+            | Self::Paused
+            | Self::Unmeasured(_)
+            | Self::Down
+            | Self::Hung { .. } => (None, LossCause::Interrupted),
             Self::StoreFull(_) => (None, LossCause::StoreFull),
             Self::Reordered => (None, LossCause::Reordered),
         };
@@ -209,6 +241,14 @@ impl fmt::Display for Note {
                 f,
                 "the replay could not keep up, so new replicated writes were applied before older ones"
             ),
+            Self::Paused => write!(
+                f,
+                "the host, or aegis-updates on it, did not run for over 5s, {MAY_MISS}"
+            ),
+            Self::Unmeasured(peer) => write!(
+                f,
+                "the address from which peer {peer} connects is unknown, {MAY_MISS} or out of order"
+            ),
             Self::Down => write!(
                 f,
                 "the database was down without a write listener, {MAY_MISS}"
@@ -222,7 +262,7 @@ impl fmt::Display for Note {
                 let direction = if *rows < 0 { "fewer" } else { "more" };
                 write!(
                     f,
-                    "table {table} has {} {direction} rows than on {peer}",
+                    "table {table} has {} {direction} rows than on {peer}; {RATE_LIMIT}",
                     rows.abs()
                 )
             }
@@ -346,6 +386,10 @@ mod tests {
                 r#"{"reordered":true}"#,
                 Some((None, LossCause::Reordered, false)),
             ),
+            (
+                r#"{"paused":true}"#,
+                Some((None, LossCause::Interrupted, false)),
+            ),
             (r#"{"dropped":6}"#, Some((None, LossCause::StoreFull, true))),
         ] {
             let notes = serde_json::from_str::<Report>(report).unwrap().notes("");
@@ -371,8 +415,13 @@ mod tests {
             found.confirm(&gaps(second));
             let notes = found.since(&gaps(before));
             assert_eq!(
-                notes.iter().map(Note::to_string).collect::<String>(),
-                expected
+                notes
+                    .iter()
+                    .map(Note::to_string)
+                    .collect::<String>()
+                    .split(';')
+                    .next(),
+                Some(expected)
             );
             assert!(notes.iter().all(|note| note.loss(false).is_none()));
         }

@@ -19,6 +19,34 @@ pub struct Forecast {
     pub cannot_rehearse: bool,
     /// The host cannot store the writes that peers replicate during the restart.
     pub misses_writes: bool,
+    /// What happens to a direct client's new requests during the restart. Null if unknown.
+    pub clients: Option<ClientImpact>,
+}
+
+/// What happens to new requests while a database restarts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ClientImpact {
+    Wait,
+    /// They fail, because `database.clients_wait` is off.
+    Refused,
+    /// They fail, because the host cannot shut clients out.
+    Unprotected,
+}
+
+impl ClientImpact {
+    pub const fn description(self) -> &'static str {
+        match self {
+            Self::Wait => "new requests wait during the restart, and fail if it takes over 10s",
+            Self::Refused => {
+                "new requests fail during the restart, because `database.clients_wait` is off"
+            }
+            Self::Unprotected => {
+                "new requests fail during the restart, because the host cannot make them wait"
+            }
+        }
+    }
 }
 
 impl Forecast {
@@ -33,7 +61,7 @@ impl Forecast {
     }
 
     pub fn is_refusal(&self) -> bool {
-        *self != Self::default()
+        !self.erases.is_empty() || self.cannot_rehearse || self.misses_writes
     }
 
     /// Returns the models that the plan would have to accept the loss of.
@@ -60,6 +88,7 @@ mod tests {
     #[test]
     fn refusal_remains_until_the_policy_allows_every_cause() {
         let forecast = Forecast {
+            clients: Some(ClientImpact::Wait),
             erases: ["kv".to_owned()].into(),
             cannot_rehearse: true,
             misses_writes: true,

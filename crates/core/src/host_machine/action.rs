@@ -79,7 +79,12 @@ pub enum Effect {
         timeout: Millis,
     },
     /// Waits until no client connections remain. Fails with `TimedOut` after the timeout.
-    WaitDrained { timeout: Millis },
+    WaitDrained {
+        timeout: Millis,
+        /// Waits only for the requests that are running now, because no balancer stops further ones.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        only_running: bool,
+    },
     /// Ends the drain, even if the drained process has exited.
     Undrain,
     /// Flushes the database through its adapter. Does nothing if the database flushes when it

@@ -15,9 +15,9 @@ use super::ledger::{EffectOwner, InFlightEffect, Ledger, Phase, Work};
 use super::memory::{Host, Memory};
 use super::part::SwapPart;
 use super::{data_checks, data_loss, isolation, permits, probes, reports, restore, revert, work};
-use crate::base::duration::Millis;
 use crate::base::limits::HEALTH_AGE_MAX;
 use crate::fleet::observation::{Notice, Report};
+use crate::plans::balancer_waits::BalancerWait;
 use crate::plans::progress::Step;
 
 /// The maximum number of transitions in one call. It exceeds what any work needs, and keeps an
@@ -110,6 +110,7 @@ impl StepContext<'_> {
             }
             Input::DataLost(lost) => reports::report(self, Report::Noticed(Notice::DataLost(lost))),
             Input::Balancers(acknowledgement) => self.memory.balancers = acknowledgement,
+            Input::SkippedWaits(waits) => self.memory.skipped_waits = waits,
             Input::Contact { at_ms } => {
                 let last_ms = self.memory.contact_ms.unwrap_or(at_ms);
                 if at_ms.saturating_sub(last_ms) > HEALTH_AGE_MAX.0 {
@@ -241,12 +242,19 @@ impl StepContext<'_> {
     }
 
     /// Whether the load balancers can be assumed to follow the node's readiness, which has not
-    /// changed since `since_ms`. That is so once all have acknowledged it, or after `max_wait`.
-    pub(crate) fn balancers_follow(&self, since_ms: u64, max_wait: Millis) -> bool {
+    /// changed since `since_ms`. That is so once all have acknowledged it, or after `wait`.
+    pub(crate) fn balancers_follow(&self, work: &Work, since_ms: u64, wait: BalancerWait) -> bool {
         let is_acknowledged = self.memory.balancers.is_some_and(|acknowledgement| {
             acknowledgement.ready == self.ledger.ready && acknowledgement.since_ms >= since_ms
         });
-        is_acknowledged || self.elapsed(since_ms) >= max_wait.0
+        is_acknowledged
+            || self.skips(work, wait)
+            || self.elapsed(since_ms) >= wait.duration(&work.intent.deadlines).0
+    }
+
+    /// An operator's drain skips nothing, because it makes no client wait.
+    pub(crate) fn skips(&self, work: &Work, wait: BalancerWait) -> bool {
+        work.intent.goal.target_binary().is_some() && self.memory.skipped_waits.contains(&wait)
     }
 
     /// Puts the node in or out of rotation. A node whose data is not verified always stays out, so

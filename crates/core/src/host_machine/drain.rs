@@ -20,6 +20,7 @@ use crate::data::procedure::RebootNote;
 use crate::data::unknown::Unknown;
 use crate::fleet::intent::Goal;
 use crate::fleet::observation::{IntentResult, Report};
+use crate::plans::balancer_waits::BalancerWait;
 use crate::plans::deadlines::InFlight;
 use crate::plans::progress::Step;
 
@@ -46,7 +47,11 @@ pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &Hea
                 return flow;
             }
             context.set_ready(false);
-            if !context.balancers_follow(context.ledger.unready_since_ms, deadlines.drain_grace) {
+            if !context.balancers_follow(
+                work,
+                context.ledger.unready_since_ms,
+                BalancerWait::DrainGrace,
+            ) {
                 return Flow::Wait;
             }
             context.ledger.drained = true;
@@ -62,6 +67,7 @@ pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &Hea
             context.next_part()
         }
         DrainPart::AwaitClients => context.run_for_work(Effect::WaitDrained {
+            only_running: context.skips(work, BalancerWait::Drain),
             timeout: deadlines.drain,
         }),
         DrainPart::Export if next_step == Step::Drained => context.run_for_work(Effect::Flush {

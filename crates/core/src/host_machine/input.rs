@@ -8,7 +8,7 @@
 //! host carries it out as *effects*, single operations such as a stop. Before it drains or restarts
 //! its database, it needs a *permit*, a short lease from the leader.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +22,7 @@ use crate::fleet::node::{Node, ReportedResult};
 use crate::fleet::observation::Database;
 use crate::fleet::spread::Spread;
 use crate::fleet::view::Replication;
+use crate::plans::balancer_waits::BalancerWait;
 use crate::plans::plan::Plan;
 
 /// A reading of the boot-time clock, which keeps counting while the host is suspended.
@@ -73,6 +74,9 @@ pub enum Input {
     /// What the load balancers have acknowledged, or `None` if that is not known of all of them.
     /// Sent about once per tick during an update.
     Balancers(Option<Acknowledgement>),
+    /// The waits that serve no purpose, because this host has no load balancer and makes its clients
+    /// wait. Sent with `Balancers`.
+    SkippedWaits(BTreeSet<BalancerWait>),
 }
 
 /// A readiness value that every load balancer has received.

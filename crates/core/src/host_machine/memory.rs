@@ -8,12 +8,15 @@
 //! A *generation* numbers the work that the leader assigns to the node. An *effect* is one
 //! operation on the host, such as a download or a stop.
 
+use std::collections::BTreeSet;
+
 use super::input::{Acknowledgement, AppliedState, HealthProbe};
 use super::ledger::{IsolatedRecovery, Ledger, Phase};
 use super::part::{DrainPart, RejoinPart};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::ids::Generation;
+use crate::plans::balancer_waits::BalancerWait;
 use crate::plans::progress::Step;
 
 /// The default probe interval. It fits four probes into `PROBE_AGE_MAX`, so a disruptive step
@@ -99,6 +102,7 @@ pub struct Memory {
     pub reconnected_ms: Option<u64>,
     /// What the load balancers have acknowledged, as last received.
     pub balancers: Option<Acknowledgement>,
+    pub skipped_waits: BTreeSet<BalancerWait>,
 }
 
 impl Memory {

@@ -20,6 +20,7 @@ use crate::base::failure::Class;
 use crate::base::ids::NodeName;
 use crate::fleet::intent::{Goal, PermitKind};
 use crate::fleet::observation::{IntentResult, Report};
+use crate::plans::balancer_waits::BalancerWait;
 use crate::plans::progress::Step;
 
 /// The timeout for the peer query between stop and start. It is short because it adds to the
@@ -71,8 +72,8 @@ pub(super) fn drive_swapping(context: &mut StepContext, work: &Work, probe: &Hea
     // Wait for the load balancers, or the stop could fail client requests. A
     // previous daemon may have crashed before load balancers noticed the drain, or the database
     // may be up again.
-    let grace = work.intent.deadlines.drain_grace;
-    if !probe.is_down() && !context.balancers_follow(context.ledger.unready_since_ms, grace) {
+    let grace = BalancerWait::DrainGrace;
+    if !probe.is_down() && !context.balancers_follow(work, context.ledger.unready_since_ms, grace) {
         return Flow::Wait;
     }
     match permits::poll_permit(context, PermitKind::Restart) {

@@ -23,6 +23,7 @@ use crate::base::failure::Class;
 use crate::base::limits::HEALTH_AGE_MAX;
 use crate::fleet::intent::Goal;
 use crate::fleet::observation::Rejoin;
+use crate::plans::balancer_waits::BalancerWait;
 use crate::plans::progress::Step;
 
 /// The interval between peer queries. Databases exchange heartbeats every few seconds.
@@ -170,7 +171,9 @@ pub(super) fn drive_rejoining(context: &mut StepContext, work: &Work, probe: &He
         },
         // Become ready, and give load balancers time to notice.
         RejoinPart::Settle if !context.ledger.ready => return_to_rotation(context),
-        RejoinPart::Settle if !context.balancers_follow(work.since_ms, deadlines.ready_settle) => {
+        RejoinPart::Settle
+            if !context.balancers_follow(work, work.since_ms, BalancerWait::ReadySettle) =>
+        {
             Flow::Wait
         }
         RejoinPart::Settle => work::enter(context, Step::Soaking),

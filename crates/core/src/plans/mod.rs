@@ -10,6 +10,7 @@
 //! `state_machine` applies the transitions, and `decision` chooses the next one.
 
 pub mod approval;
+pub mod balancer_waits;
 pub mod cost;
 pub mod data_policy;
 pub mod deadlines;

@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::approval::Approval;
+use super::balancer_waits::BalancerWait;
 use super::cost::Cost;
 use super::data_policy::DataPolicy;
 use super::edit::Edit;
@@ -139,6 +140,9 @@ pub struct Plan {
     /// The data policy that the operator gave when rolling this plan back while it was active.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback_data: Option<DataPolicy>,
+    /// The waits that the operator set to their default value. No host skips them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub kept_waits: BTreeSet<BalancerWait>,
 }
 
 /// The error for an event that is not allowed in the plan's current status.
@@ -476,6 +480,7 @@ mod tests {
             snapshot: None,
             data: Default::default(),
             rollback_data: Default::default(),
+            kept_waits: Default::default(),
         }
     }
 

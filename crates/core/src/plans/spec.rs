@@ -7,6 +7,7 @@ use semver::Version;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::balancer_waits::BalancerWait;
 use super::data_policy::{DataPolicy, REPLICATED_WRITES};
 use super::strategy::Strategy;
 use crate::base::digest::Digest;
@@ -123,6 +124,9 @@ pub struct Spec {
     /// The data checks to run and the losses to accept.
     #[serde(default, skip_serializing_if = "DataPolicy::is_default")]
     pub data: DataPolicy,
+    /// The waits that the operator set to their default value. No host skips them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub kept_waits: BTreeSet<BalancerWait>,
 }
 
 /// Why a plan cannot restore a data-directory copy.

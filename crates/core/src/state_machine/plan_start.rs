@@ -73,6 +73,7 @@ pub(crate) fn add_plan(
         snapshot: None,
         data: None,
         rollback_data: None,
+        kept_waits: BTreeSet::new(),
     };
     state.plans.insert(plan);
     context.facts.push(Fact::PlanCreated {

@@ -367,6 +367,7 @@ pub fn spec(strategy: Strategy) -> Spec {
         nodes: None,
         strategy,
         data: Default::default(),
+        kept_waits: Default::default(),
     }
 }
 

@@ -2,6 +2,8 @@
 //! reaches the cluster. The `server` crate implements it, so the agent does not depend on how
 //! members communicate.
 
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
@@ -12,6 +14,7 @@ use aegis_updates_core::fleet::intent::Permit;
 use aegis_updates_core::fleet::observation::Observation;
 use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::host_machine::AppliedState;
+use aegis_updates_core::plans::balancer_waits::BalancerWait;
 use aegis_updates_core::plans::spec::Release;
 use aegis_updates_core::releases::repository::Repository;
 use aegis_updates_core::state_machine::refusal::Refusal;
@@ -30,6 +33,21 @@ pub trait ClusterLink: Send + Sync + 'static {
     /// Returns the active plan that protects this node's replicated writes, if any.
     fn active_plan(&self) -> Option<ActivePlan> {
         None
+    }
+
+    /// Returns the waits of that plan that a host without a load balancer may skip.
+    fn optional_waits(&self) -> BTreeSet<BalancerWait> {
+        BTreeSet::new()
+    }
+
+    /// Asks a peer's daemon from where its host connects to this node's database, and which of
+    /// `aliases` it has. The result is empty if it does not respond.
+    fn sources_of(
+        &self,
+        _peer: &Peer,
+        _aliases: BTreeSet<IpAddr>,
+    ) -> BoxFuture<'_, Vec<SocketAddr>> {
+        Box::pin(async { Vec::new() })
     }
 
     /// Returns a receiver that wakes whenever the result of `applied` may have changed.

@@ -163,6 +163,13 @@ impl Driver {
     async fn poll(&mut self, background: &mut Background) -> Result<(), files::Error> {
         let contact_age_ms = u64::try_from(self.link.contact_age().as_millis()).unwrap_or(u64::MAX);
         let at_ms = boot_clock::now_ms().saturating_sub(contact_age_ms);
+        // This precedes the state, whose permit may begin the drain.
+        if self.is_updating() {
+            let may_skip = self.effects.needs_no_balancer() && self.readiness.has_no_balancer();
+            let waits = may_skip.then(|| self.link.optional_waits());
+            self.step(background, Input::SkippedWaits(waits.unwrap_or_default()))
+                .await?;
+        }
         // `Contact` reports when this host last knew that the cluster had a quorum. It implies that
         // the applied state was current then, so that state must be delivered first.
         if let Some(applied) = self.link.applied() {

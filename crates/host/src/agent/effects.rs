@@ -62,6 +62,12 @@ pub trait HostEffects: Send + Sync + 'static {
         Box::pin(async { Ok(()) })
     }
 
+    /// Whether `before_drain` found that clients will wait for the restart, and that no hook drives a
+    /// load balancer.
+    fn needs_no_balancer(&self) -> bool {
+        false
+    }
+
     /// Waits until a shared binary has followed this node's finished update or rollback.
     fn after_update(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})

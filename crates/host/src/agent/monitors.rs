@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aegis_updates_core::data::replication::PAUSE_MAX_MS;
 use aegis_updates_core::data::status::LostData;
 use aegis_updates_core::host_machine::Input;
 use tokio::sync::{mpsc, oneshot};
@@ -11,6 +12,7 @@ use tokio::time::sleep;
 
 use super::driver::DriverEvent;
 use super::effects::HostEffects;
+use crate::system::boot_clock;
 
 /// How often to check that the process manager is running. Without it, the database would stay down
 /// after its next crash.
@@ -28,7 +30,21 @@ pub(super) fn spawn(
     tasks.spawn(monitor_memory(effects.clone(), events.clone()));
     tasks.spawn(monitor_replication(effects.clone(), events.clone()));
     tasks.spawn(monitor_service(effects.clone()));
+    tasks.spawn(monitor_pauses(effects.clone()));
     tasks
+}
+
+/// Notices that the host did not run. It waits for nothing else, so a slow step is no pause.
+async fn monitor_pauses(effects: Arc<dyn HostEffects>) {
+    while let Some(protector) = effects.protector() {
+        let due_ms = boot_clock::now_ms() + MANAGER_CHECK_INTERVAL.as_millis() as u64;
+        sleep(MANAGER_CHECK_INTERVAL).await;
+        if boot_clock::now_ms() > due_ms + PAUSE_MAX_MS
+            && let Err(why) = protector.note_pause().await
+        {
+            tracing::warn!(%why, "cannot record that the host did not run");
+        }
+    }
 }
 
 async fn monitor_service(effects: Arc<dyn HostEffects>) {

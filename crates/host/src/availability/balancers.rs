@@ -40,6 +40,10 @@ pub struct Balancers {
     unnamed_ms: Option<u64>,
     /// The time of the last agent check without a name.
     nameless_check_ms: Option<u64>,
+    /// The addresses that have repeated such a check, with the time of the last one.
+    nameless: BTreeMap<IpAddr, u64>,
+    /// Something has polled this daemon or an earlier one.
+    was_polled: bool,
 }
 
 impl Balancers {
@@ -50,12 +54,14 @@ impl Balancers {
             expected: BTreeSet::new(),
             unnamed_ms: None,
             nameless_check_ms: None,
+            nameless: BTreeMap::new(),
+            was_polled: false,
         }
     }
 
     /// Awaits the previous daemon's balancers as if each had polled when this daemon started.
     pub fn resume(&mut self, known: KnownBalancers) {
-        self.expected = known.named;
+        (self.expected, self.was_polled) = (known.named, true);
         if known.has_unnamed {
             self.record_unnamed(self.started_ms);
         }
@@ -84,6 +90,7 @@ impl Balancers {
 
     /// Records that the balancer with this address and name has received a response.
     pub(crate) fn record_named(&mut self, balancer: (IpAddr, String), poll: Acknowledgement) {
+        self.was_polled = true;
         self.expected.remove(&balancer);
         self.named
             .retain(|_, last| is_recent(last.since_ms, poll.since_ms));
@@ -101,6 +108,10 @@ impl Balancers {
     pub(crate) fn record_nameless_check(&mut self, client: IpAddr, now_ms: u64) {
         let previous_ms = self.nameless_check_ms.replace(now_ms);
         let is_repeated = previous_ms.is_some_and(|at_ms| is_recent(at_ms, now_ms));
+        self.nameless.retain(|_, at_ms| is_recent(*at_ms, now_ms));
+        if is_repeated && self.nameless.len() < NAMED_MAX {
+            self.nameless.insert(client, now_ms);
+        }
         if is_repeated || !self.named.keys().any(|(address, _)| *address == client) {
             self.record_unnamed(now_ms);
         }
@@ -108,7 +119,29 @@ impl Balancers {
 
     /// Records a poll that proves nothing about where its sender routes clients.
     pub(crate) const fn record_unnamed(&mut self, now_ms: u64) {
-        self.unnamed_ms = Some(now_ms);
+        (self.unnamed_ms, self.was_polled) = (Some(now_ms), true);
+    }
+
+    /// Whether nothing has ever asked this host for its readiness.
+    pub const fn are_absent(&self, now_ms: u64) -> bool {
+        !self.was_polled && now_ms.saturating_sub(self.started_ms) >= DISCOVERY_TIME.0
+    }
+
+    /// Returns the addresses of the balancers that use the agent check.
+    pub fn addresses(&self, now_ms: u64) -> BTreeSet<IpAddr> {
+        let named = self
+            .known(now_ms)
+            .named
+            .into_iter()
+            .map(|(address, _)| address);
+        let nameless = self
+            .nameless
+            .iter()
+            .filter(|(_, at_ms)| is_recent(**at_ms, now_ms));
+        named
+            .chain(nameless.map(|(address, _)| *address))
+            .map(|it| it.to_canonical())
+            .collect()
     }
 
     /// Returns the readiness that every balancer has acknowledged, if there is one.
@@ -153,6 +186,16 @@ mod tests {
         balancers
             .acknowledgement(since_ms)
             .map(|all| (all.ready, all.since_ms))
+    }
+
+    #[test]
+    fn one_poll_is_remembered_for_good() {
+        let mut balancers = Balancers::new(0);
+        assert!(!balancers.are_absent(1_000) && balancers.are_absent(5_000));
+        balancers.record_unnamed(6_000);
+        let mut restarted = Balancers::new(0);
+        restarted.resume(balancers.known(u64::MAX));
+        assert!(!balancers.are_absent(u64::MAX) && !restarted.are_absent(u64::MAX));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The node's readiness, which tells load balancers whether to send clients to its database, and
 //! the HAProxy agent-check server that exposes it. The host's event loop (`driver`) sets the value.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -109,28 +110,35 @@ impl ReadinessSwitch {
             .acknowledgement(boot_clock::now_ms())
     }
 
+    pub fn has_no_balancer(&self) -> bool {
+        self.balancers.borrow().are_absent(boot_clock::now_ms())
+    }
+
+    pub fn agent_check_clients(&self) -> BTreeSet<IpAddr> {
+        self.balancers.borrow().addresses(boot_clock::now_ms())
+    }
+
     /// Loads the previous daemon's balancers from `path`, and returns the task that keeps the file
     /// current. Call it before the listeners serve. Blocking.
     pub fn remember_balancers(&self, path: PathBuf) -> impl Future<Output = ()> + use<> {
-        let mut stored: KnownBalancers = match json_file::read::<KnownBalancers>(&path) {
-            Ok(stored) => stored.unwrap_or_default(),
-            Err(error) => {
-                tracing::warn!(%error, "failed to read the known load balancers");
-                // Any balancer may have been listed.
-                self.record_unnamed_poll();
-                KnownBalancers::default()
-            }
-        };
-        self.balancers
-            .send_modify(|balancers| balancers.resume(stored.clone()));
+        // The first poll creates the file.
+        let mut stored = json_file::read::<KnownBalancers>(&path).unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to read the known load balancers");
+            // Any balancer may have been listed.
+            self.record_unnamed_poll();
+            None
+        });
+        if let Some(known) = stored.clone() {
+            self.balancers
+                .send_modify(|balancers| balancers.resume(known));
+        }
         let mut polls = self.balancers.subscribe();
         async move {
             while polls.changed().await.is_ok() {
                 let known = polls.borrow().known(boot_clock::now_ms());
-                if known == stored {
+                if stored.replace(known.clone()).as_ref() == Some(&known) {
                     continue;
                 }
-                stored.clone_from(&known);
                 let path = path.clone();
                 if let Err(error) = run_blocking(move || json_file::write(&path, &known)).await {
                     tracing::warn!(%error, "failed to store the known load balancers");

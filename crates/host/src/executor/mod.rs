@@ -34,7 +34,7 @@ use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::host_machine::{
@@ -94,6 +94,8 @@ pub struct Executor {
     prefetch: std::sync::Mutex<fetching::PrefetchTask>,
     /// Whether the ledger allows client traffic. The ledger is saved before each action starts.
     is_in_rotation: AtomicBool,
+    /// The plan in which this node's clients will wait, unless a hook drives a load balancer.
+    clients_wait_in: watch::Sender<Option<PlanId>>,
     latest: watch::Sender<latest::Latest>,
     /// Held while the service's configuration is changed.
     service_lock: Mutex<()>,
@@ -148,6 +150,7 @@ impl Executor {
             needed_binaries: Arc::default(),
             last_pruned: std::sync::Mutex::default(),
             is_in_rotation: AtomicBool::new(false),
+            clients_wait_in: watch::Sender::default(),
             latest: watch::Sender::default(),
             service_lock: Mutex::default(),
             follower: None,
@@ -226,10 +229,16 @@ impl Executor {
                 self.stage_rollback(digest).await
             }
             Effect::Drain { hooks, timeout } => {
-                self.before_drain().await?;
+                if self.latest.borrow().updating_to().is_some() {
+                    self.prepare_service(false).await?;
+                }
                 self.drain(hooks, *timeout).await
             }
-            Effect::WaitDrained { timeout } => self.wait_drained(*timeout).await,
+            Effect::WaitDrained {
+                timeout,
+                only_running: true,
+            } => self.wait_for_requests(*timeout).await,
+            Effect::WaitDrained { timeout, .. } => self.wait_drained(*timeout).await,
             Effect::Undrain => self.undrain().await,
             Effect::Flush {
                 timeout,
@@ -349,7 +358,12 @@ impl HostEffects for Executor {
         if self.latest.borrow().updating_to().is_none() {
             return Box::pin(async { Ok(()) });
         }
-        Box::pin(self.prepare_service(false))
+        Box::pin(async { tokio::join!(self.prepare_service(false), self.prepare_listener()).0 })
+    }
+
+    fn needs_no_balancer(&self) -> bool {
+        let plan = self.link.active_plan();
+        plan.is_some_and(|plan| *self.clients_wait_in.borrow() == Some(plan.id))
     }
 
     fn after_update(&self) -> BoxFuture<'_, ()> {

@@ -16,7 +16,7 @@ use super::failures::{adapter_failure, process_failure, timed_out};
 use super::hooks::HookPhase;
 use super::{Executor, handover};
 use crate::adapter::{self, RejoinEvidence};
-use crate::process::{active_clients, recent_senders};
+use crate::process::{active_clients, recent_senders, running_requests};
 use crate::storage::files::run_blocking;
 
 /// Connections are polled, because the kernel sends no notification when one closes.
@@ -30,6 +30,23 @@ const REPLICA_AFTER: Duration = Duration::from_secs(2);
 const DRAIN_MARK_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Executor {
+    /// Starts the listener while the node still serves, and notes whether clients will wait.
+    pub(super) async fn prepare_listener(&self) {
+        let Some((protector, plan)) = self.protector.as_ref().zip(self.link.active_plan()) else {
+            return;
+        };
+        let is_direct = protector.prepare_listener().await == Ok(true)
+            && self
+                .hook_runner
+                .load_config()
+                .await
+                .is_ok_and(|(_, hooks)| {
+                    hooks.after_drain.is_empty() && hooks.after_undrain.is_empty()
+                });
+        self.clients_wait_in
+            .send_replace(is_direct.then_some(plan.id));
+    }
+
     /// Moves the database's leadership away and drains it. Then runs the `after_drain` hook and the
     /// plan's `before` hooks.
     pub(super) async fn drain(
@@ -94,6 +111,37 @@ impl Executor {
         Ok(EffectOutput::Nothing)
     }
 
+    /// Waits for the requests that are running now. A pool's connections never close.
+    pub(super) async fn wait_for_requests(
+        &self,
+        time_limit: Millis,
+    ) -> Result<EffectOutput, Failure> {
+        let (started, port) = (Instant::now(), self.paths.port);
+        let Ok(Some(database)) = self.process.find_process().await else {
+            return self.wait_drained(time_limit).await;
+        };
+        let list = || run_blocking(move || running_requests(port, database.pid));
+        let Ok(mut awaited) = list().await else {
+            return self.wait_drained(time_limit).await;
+        };
+        while !awaited.is_empty() {
+            if started.elapsed() + CONNECTION_POLL_INTERVAL >= time_limit.as_duration() {
+                let operation = format!("waiting for {} requests to finish", awaited.len());
+                return Err(timed_out(&operation, time_limit));
+            }
+            sleep((started.elapsed() / 2).clamp(FIRST_POLL_INTERVAL, CONNECTION_POLL_INTERVAL))
+                .await;
+            if let Ok(running) = list().await {
+                awaited.retain(|client, first| {
+                    running
+                        .get(client)
+                        .is_some_and(|now| !now.has_exchanged_since(*first))
+                });
+            }
+        }
+        Ok(EffectOutput::Nothing)
+    }
+
     /// Waits until the database has no active client connections. A stopped database has none.
     pub(super) async fn wait_drained(&self, time_limit: Millis) -> Result<EffectOutput, Failure> {
         let (started, port) = (Instant::now(), self.paths.port);
@@ -150,6 +198,7 @@ impl Executor {
             .flatten()
             .map(|it| it.ip())
             .collect();
+        hosts.extend(self.protector.iter().flat_map(|it| it.peer_sources()));
         // A peer on any loopback address connects from this one.
         if self.adapter.has_own_log() && hosts.iter().any(IpAddr::is_loopback) {
             hosts.insert(Ipv4Addr::LOCALHOST.into());

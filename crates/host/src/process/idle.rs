@@ -3,7 +3,7 @@
 //! Clients and load balancers keep connections open between requests. A drain has to ignore these,
 //! or it would never finish.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -26,6 +26,29 @@ pub(crate) fn idle_connections(port: u16) -> io::Result<BTreeSet<u64>> {
 pub(crate) fn recent_senders(port: u16, period: Duration) -> io::Result<BTreeSet<SocketAddr>> {
     let has_sent = |it: Traffic| u128::from(it.received_ago_ms) < period.as_millis();
     Ok(connections(port, has_sent)?.map(|it| it.remote()).collect())
+}
+
+/// Returns the connections to local port `port` that are in the middle of a request, by client.
+pub(crate) fn running_requests(
+    port: u16,
+    server: u32,
+) -> io::Result<BTreeMap<SocketAddr, Traffic>> {
+    let is_busy = is_computing(server);
+    let running = connections(port, move |it| it.is_in_request(is_busy))?;
+    Ok(running
+        .filter_map(|it| Some((it.remote(), it.traffic()?)))
+        .collect())
+}
+
+/// Whether a thread is running or waiting for the disk, as it is while it handles a request.
+pub(crate) fn is_computing(pid: u32) -> bool {
+    let threads = procfs::process::Process::new(pid.cast_signed()).and_then(|it| it.tasks());
+    let mut threads = threads.into_iter().flatten().flatten();
+    threads.any(|thread| {
+        thread
+            .stat()
+            .is_ok_and(|stat| matches!(stat.state, 'R' | 'D'))
+    })
 }
 
 fn is_idle(traffic: Traffic) -> bool {

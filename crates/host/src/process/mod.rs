@@ -56,7 +56,7 @@ pub use systemd::Systemd;
 
 pub use self::change::{ChangeError, ServiceChange, ServiceNeeds};
 pub use self::external::ExternalManager;
-pub(crate) use self::idle::recent_senders;
+pub(crate) use self::idle::{is_computing, recent_senders, running_requests};
 pub use self::stop::{StopMethod, StopSignal};
 use crate::binary::{DigestCache, KnownDigest};
 use crate::storage::files;

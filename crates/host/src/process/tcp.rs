@@ -9,11 +9,13 @@ use netlink_packet_sock_diag::inet::nlas::Nla;
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponse, SocketId};
 use netlink_packet_sock_diag::{
     AF_INET, AF_INET6, IPPROTO_TCP, SOCK_DESTROY, SOCK_DIAG_BY_FAMILY, SockDiagMessage,
+    TCP_ESTABLISHED,
 };
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketType, netlink, recv, send, socket};
 
 /// The size of the receive buffer. The kernel's messages are a page or two at most.
 const BUFFER_LEN: usize = 64 * 1024;
+const ANY_COOKIE: [u8; 8] = [0xff; 8];
 
 pub struct Socket(InetResponse);
 
@@ -22,9 +24,67 @@ pub struct Socket(InetResponse);
 pub struct Traffic {
     pub sent_ago_ms: u32,
     pub received_ago_ms: u32,
+    pub acknowledged_ago_ms: u32,
     pub segments_sent: u32,
     pub segments_received: u32,
+    /// Includes the unsent bytes.
     pub unacknowledged_bytes: u32,
+    pub unsent_bytes: u32,
+}
+
+impl Traffic {
+    /// Whether the client is known to have been the last to send.
+    pub const fn awaits_response(self) -> bool {
+        self.segments_received > 0
+            && (self.segments_sent == 0 || self.received_ago_ms < self.sent_ago_ms)
+    }
+
+    /// Whether the last request and the last response fall in one tick of the kernel's clock, and no
+    /// acknowledgement shows their order. Either the response was fast, or the next request was.
+    pub const fn is_ambiguous(self) -> bool {
+        self.segments_received > 0
+            && self.sent_ago_ms == self.received_ago_ms
+            && self.unacknowledged_bytes == 0
+            && self.acknowledged_ago_ms >= self.received_ago_ms
+    }
+
+    /// Whether a request may be in progress. An idle server executes none.
+    pub const fn is_in_request(self, is_server_busy: bool) -> bool {
+        self.awaits_response() || self.unsent_bytes > 0 || is_server_busy && self.is_ambiguous()
+    }
+
+    /// Whether both sides have sent data since `earlier`.
+    pub const fn has_exchanged_since(self, earlier: Self) -> bool {
+        self.segments_sent != earlier.segments_sent
+            && self.segments_received != earlier.segments_received
+    }
+}
+
+/// Whether the connection is known to be open in both directions. Unlike a read, this also notices a
+/// close behind unread data.
+pub fn is_established(local: SocketAddr, remote: SocketAddr) -> bool {
+    let id = SocketId {
+        source_address: local.ip(),
+        source_port: local.port(),
+        destination_address: remote.ip(),
+        destination_port: remote.port(),
+        interface_id: 0,
+        cookie: ANY_COOKIE,
+    };
+    let family = if local.is_ipv4() { AF_INET } else { AF_INET6 };
+    find(family, id).is_some_and(|socket| socket.0.header.state == TCP_ESTABLISHED)
+}
+
+fn find(family: u8, id: SocketId) -> Option<Socket> {
+    query(
+        SOCK_DIAG_BY_FAMILY,
+        NLM_F_ACK,
+        family,
+        id,
+        StateFlags::all(),
+    )
+    .ok()?
+    .pop()
 }
 
 /// Returns the sockets of both address families that are in one of these states.
@@ -36,6 +96,11 @@ pub fn sockets(states: StateFlags) -> io::Result<Vec<Socket>> {
 }
 
 impl Socket {
+    /// Reads the socket again, if it still exists. This is much faster than a listing.
+    pub fn refreshed(self) -> Self {
+        find(self.0.header.family, self.0.header.socket_id.clone()).unwrap_or(self)
+    }
+
     pub fn local(&self) -> SocketAddr {
         let id = &self.0.header.socket_id;
         (id.source_address.to_canonical(), id.source_port).into()
@@ -74,9 +139,11 @@ impl Socket {
         Some(Traffic {
             sent_ago_ms: field(44)?,
             received_ago_ms: field(52)?,
+            acknowledged_ago_ms: field(56)?,
             segments_received: field(152)?,
             segments_sent: field(156)?,
             unacknowledged_bytes: self.0.header.send_queue,
+            unsent_bytes: field(144)?,
         })
     }
 

@@ -17,11 +17,12 @@ mod copy_notes;
 mod counting;
 pub mod launcher;
 mod own_log;
-mod peers;
+pub(crate) mod peers;
 pub mod preview;
 mod reboot;
 mod replay;
 mod session;
+pub mod sources;
 mod standby;
 mod state;
 
@@ -51,6 +52,7 @@ use self::launcher::Helper;
 use self::session::Session;
 use crate::adapter::Adapter;
 use crate::agent::cluster_link::ClusterLink;
+use crate::availability::readiness::ReadinessSwitch;
 use crate::binary::DigestCache;
 pub use crate::helper::listener::fence_marker;
 use crate::installation::install::Install;
@@ -78,6 +80,9 @@ pub struct Protector {
     pub configured_launch: ConfiguredLaunch,
     /// Whether secrets may be written to this host's disk for a restart.
     pub carries_secrets: bool,
+    /// Whether clients that are shut out wait before they are refused.
+    pub clients_wait: bool,
+    pub readiness: ReadinessSwitch,
     pub memory: Memory,
 }
 
@@ -88,6 +93,7 @@ pub struct Memory {
     lock: Mutex<()>,
     pub(crate) digests: Arc<DigestCache>,
     standby: Mutex<standby::Cache>,
+    sources: watch::Sender<sources::Sources>,
     /// The standby's unreported losses, readable without its lock.
     pending_losses: watch::Sender<Vec<LostData>>,
     /// How long the latest health probe waited, if it got no response.

@@ -15,10 +15,11 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::Protector;
 use super::replay::POLL_INTERVAL;
 use super::session::Session;
+use super::sources::{is_local, resolve};
 use crate::helper::listener::Settings;
-use crate::process::launch::argument;
-use crate::process::proc;
+use crate::process::launch::{Launch, argument};
 use crate::process::tcp::{self, StateFlags};
+use crate::process::{is_computing, proc};
 use crate::storage::files::run_blocking;
 
 /// How long Aegis pauses in total between its attempts to reach one peer, and a margin for the next.
@@ -33,16 +34,19 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Session<'_> {
     /// Returns the listener's settings, or `None` if it has nothing to do. The peers are those in
-    /// the database's `--peers` argument and the other cluster members.
-    pub(super) async fn listener_settings(&mut self) -> Result<Option<Settings>, Unknown> {
+    /// the database's `--peers` argument and the other cluster members. Their sources are measured once in
+    /// each plan, or again if `remeasures` is set.
+    pub(super) async fn listener_settings(
+        &mut self,
+        remeasures: bool,
+    ) -> Result<Option<Settings>, Unknown> {
         let protector = self.protector;
         if !protector.adapter.can_refuse_clients() {
             return Ok(None);
         }
         self.state.replicates = protector.replicates(self.state.replicates).await;
         self.persist().await?;
-        let launch = self.state.last_launch();
-        let arguments = launch.map_or(&[][..], |launch| &launch.arguments);
+        let local = local_settings(&protector.address, self.state.last_launch()).await?;
         let members = protector.link.peers().into_iter().map(|peer| peer.address);
         let names: BTreeSet<String> = self
             .replication_targets()
@@ -50,12 +54,8 @@ impl Session<'_> {
             .chain(members)
             .filter(|peer| self.state.replicates && !peer.is_empty())
             .collect();
-        let mut peers = BTreeSet::new();
-        // A peer whose name does not resolve may have been removed, and must not block the others.
-        let resolved = join_all(names.iter().map(lookup_host)).await;
-        for addresses in resolved.into_iter().flatten() {
-            peers.extend(addresses.map(|address| address.ip()));
-        }
+        let resolved = join_all(names.iter().map(|name| resolve(name))).await;
+        let mut peers: BTreeSet<_> = resolved.iter().flatten().map(SocketAddr::ip).collect();
         if peers.is_empty() && !names.is_empty() {
             return Err(Unknown::failed("no peer address resolves"));
         }
@@ -66,34 +66,29 @@ impl Session<'_> {
                 Ipv6Addr::LOCALHOST.into(),
             ]);
         }
-        let database = resolve_one(&protector.address).await?;
-        // Aegis ignores a host name, and an IPv6 address without brackets.
-        let host = argument(arguments, &["--host", "-H"]);
-        let bind = host.and_then(|host| format!("{host}:0").parse().ok());
-        let bind = bind.unwrap_or(database).ip().to_canonical();
-        // The daemon's own requests are recognized by their source address on the loopback interface.
-        let refuses_clients = (bind.is_ipv4() == database.is_ipv4()
-            || bind == Ipv6Addr::UNSPECIFIED)
-            && database.ip() == database.ip().to_canonical()
-            && std::net::UdpSocket::bind((database.ip(), 0)).is_ok();
-        Ok((refuses_clients || !peers.is_empty()).then_some(Settings {
-            database,
-            bind,
-            peers,
-            refuses_clients,
-        }))
+        if let Some(plan) = protector.link.active_plan().filter(|_| !peers.is_empty()) {
+            if remeasures || protector.memory.sources.borrow().plan != Some(plan.id) {
+                let listening = Settings {
+                    peers: peers.clone(),
+                    ..local.clone()
+                };
+                protector.measure_sources(&listening, &names).await;
+            }
+            peers.extend(protector.peer_sources());
+        }
+        Ok(
+            (local.refuses_clients || !peers.is_empty()).then(|| Settings {
+                peers,
+                clients_wait: protector.clients_wait,
+                balancers: protector.readiness.agent_check_clients(),
+                ..local
+            }),
+        )
     }
 
     /// Returns the `host:port` of each database that this one sends its writes to.
     fn replication_targets(&self) -> Vec<String> {
-        let launch = self.state.last_launch().filter(|_| self.state.replicates);
-        let peers = launch.and_then(|launch| argument(&launch.arguments, &["--peers"]));
-        let peers = peers.unwrap_or_default();
-        let peers = peers
-            .split(',')
-            .map(str::trim)
-            .filter(|peer| !peer.is_empty());
-        peers.map(str::to_owned).collect()
+        peer_arguments(self.state.last_launch().filter(|_| self.state.replicates))
     }
 
     /// Waits until the database has sent its last writes, which Aegis does after it has responded to
@@ -132,15 +127,39 @@ impl Session<'_> {
     }
 }
 
-/// Whether a thread is running or waiting for the disk, as it is while it prepares a request.
-fn is_computing(pid: u32) -> bool {
-    let threads = procfs::process::Process::new(pid.cast_signed()).and_then(|it| it.tasks());
-    let mut threads = threads.into_iter().flatten().flatten();
-    threads.any(|thread| {
-        thread
-            .stat()
-            .is_ok_and(|stat| matches!(stat.state, 'R' | 'D'))
+/// Returns the listener's settings that depend only on where the database listens.
+pub(crate) async fn local_settings(
+    address: &str,
+    launch: Option<&Launch>,
+) -> Result<Settings, Unknown> {
+    let database = resolve_one(address).await?;
+    // Aegis ignores a host name, and an IPv6 address without brackets.
+    let host = launch.and_then(|launch| argument(&launch.arguments, &["--host", "-H"]));
+    let bind = host.and_then(|host| format!("{host}:0").parse().ok());
+    let bind = bind.unwrap_or(database).ip().to_canonical();
+    // The daemon's own requests are recognized by their source address on the loopback interface.
+    let refuses_clients = (bind.is_ipv4() == database.is_ipv4() || bind == Ipv6Addr::UNSPECIFIED)
+        && database.ip() == database.ip().to_canonical()
+        && is_local(database.ip());
+    Ok(Settings {
+        database,
+        bind,
+        refuses_clients,
+        peers: BTreeSet::new(),
+        clients_wait: false,
+        balancers: BTreeSet::new(),
     })
+}
+
+/// Returns each `host:port` in the `--peers` argument.
+pub(super) fn peer_arguments(launch: Option<&Launch>) -> Vec<String> {
+    let peers = launch.and_then(|launch| argument(&launch.arguments, &["--peers"]));
+    let peers = peers.unwrap_or_default();
+    let peers = peers
+        .split(',')
+        .map(str::trim)
+        .filter(|peer| !peer.is_empty());
+    peers.map(str::to_owned).collect()
 }
 
 /// Whether the process is connecting to a server, or waiting for the first response of one.

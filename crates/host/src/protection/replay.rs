@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::data::replication::pauses_plan;
+use aegis_updates_core::data::host::DataHost;
+use aegis_updates_core::data::replication::{Note, pauses_plan};
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::DataOutcome;
 use tokio::time::{Instant, sleep};
@@ -22,20 +23,29 @@ pub(super) const START_TIMEOUT: Duration = Duration::from_secs(25);
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Session<'_> {
-    /// Fails if peers replicate to this node and this host cannot run the listener. If a restart
-    /// will follow, the listener starts now, while the node is in rotation.
+    /// Fails if peers replicate to this node and this host cannot run the listener.
     pub(super) async fn check_listener(&mut self) -> Result<(), Unknown> {
-        let Some(settings) = self.listener_settings().await? else {
-            return Ok(());
+        match self.watch_for_outages().await? {
+            true => self.protector.helper.run(Job::ProbeListener).await,
+            false => Ok(()),
+        }
+    }
+
+    /// Returns whether peers replicate to this node. If so, it is watched until the plan ends.
+    pub(super) async fn watch_for_outages(&mut self) -> Result<bool, Unknown> {
+        let Some(settings) = self
+            .listener_settings(false)
+            .await?
+            .filter(|it| !it.peers.is_empty())
+        else {
+            return Ok(false);
         };
-        let result = if self.protector.link.active_plan().is_some() && self.state.hold.is_none() {
-            self.protector.start_standby(&settings).await.map(drop)
-        } else if settings.peers.is_empty() {
-            Ok(())
-        } else {
-            self.protector.helper.run(Job::ProbeListener).await
-        };
-        require_for_peers(&settings, result)
+        if self.protector.link.active_plan().is_some() && self.state.hold.is_none() {
+            let mut standby = self.protector.standby().await?;
+            standby.begin_watch(&settings).await?;
+            standby.save().await?;
+        }
+        Ok(true)
     }
 
     /// Makes the listener refuse clients and store replicated writes, and waits until the requests in
@@ -45,7 +55,7 @@ impl Session<'_> {
         // An earlier attempt's settings are reused.
         let mut settings = match &self.state.hold {
             Some(hold) => hold.listener.clone(),
-            None => match self.listener_settings().await? {
+            None => match self.listener_settings(false).await? {
                 Some(settings) => settings,
                 None => return Ok(()),
             },
@@ -56,6 +66,12 @@ impl Session<'_> {
                 settings.clone_from(&hold.listener);
                 self.state.hold = Some(hold);
                 self.persist().await?;
+                let mut unmeasured = protector.memory.sources.borrow().unmeasured.clone();
+                unmeasured.retain(|_| !settings.peers.is_empty());
+                protector
+                    .standby()
+                    .await?
+                    .note(unmeasured.into_iter().map(Note::Unmeasured));
             }
             protector.control().hold().map_err(Unknown::failed)?;
             let is_held = |control: &Control| control.is_holding(settings.refuses_clients);
@@ -115,6 +131,26 @@ impl Protector {
         Control::new(&self.helper.directory)
     }
 
+    /// Starts the listener for a restart that is about to begin, so that the node is out of rotation
+    /// for less time. Returns whether clients will wait.
+    pub async fn prepare_listener(&self) -> Result<bool, Unknown> {
+        let mut session = Session::open(self).await?;
+        if !self.adapter.can_refuse_clients() || session.state.records.is_uncountable {
+            return Ok(false);
+        }
+        let listener = match session.state.hold.clone() {
+            Some(hold) => hold.listener,
+            None => {
+                session.process().await?;
+                let Some(settings) = session.listener_settings(true).await? else {
+                    return Ok(false);
+                };
+                self.start_standby(&settings).await?.listener
+            }
+        };
+        Ok(listener.refuses_clients && listener.clients_wait)
+    }
+
     /// Sets up again a hold that has lapsed, and lets the node's own writes reach its peers.
     ///
     /// A failure does not prevent the stop, because the binary is already swapped and a rollback
@@ -127,6 +163,7 @@ impl Protector {
                 session.await_outgoing_writes().await;
                 // Otherwise the next sample could not tell that a new listener preceded the stop.
                 let mut standby = self.standby().await?;
+                standby.restarted_by = self.link.active_plan().map(|plan| plan.id);
                 standby.observe().await;
                 standby.save().await?;
             }

@@ -1,5 +1,6 @@
-//! Keeps a listener running for the length of a plan, and collects the possible losses of replicated
-//! writes until they can be reported. `data::replication` in the core makes the decisions.
+//! Watches a node for the length of a plan, keeps a listener running once the plan restarts the node,
+//! and collects the possible losses of replicated writes until they can be reported.
+//! `data::replication` in the core makes the decisions.
 //!
 //! The record has its own file and lock, because a rehearsal can keep the `Session` for minutes. A
 //! caller that needs both takes the session first.
@@ -10,7 +11,9 @@ use std::time::Duration;
 
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::data::host::DataHost;
-use aegis_updates_core::data::replication::{Note, Receivers, Report, RowGaps, Sample, Watch};
+use aegis_updates_core::data::replication::{
+    ActivePlan, Note, Receivers, Report, RowGaps, Sample, Watch,
+};
 use aegis_updates_core::data::status::LostData;
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::HealthProbe;
@@ -40,6 +43,8 @@ pub struct Record {
     watched: Option<WriteHold>,
     /// A listener has run, so one that is missing is started again.
     can_listen: bool,
+    /// The last plan that stopped the database.
+    pub restarted_by: Option<PlanId>,
     accepts_loss: bool,
     watch: Watch,
     /// The findings for the node's next `Replay`.
@@ -112,35 +117,7 @@ impl Protector {
     /// earlier ones if it has stored writes. The caller has the session, in which no hold is set.
     pub(super) async fn start_standby(&self, settings: &Settings) -> Result<WriteHold, Unknown> {
         let (mut standby, control) = (self.standby().await?, self.control());
-        let watched = match standby.watched.clone() {
-            Some(watched) if watched.listener == *settings || !control.is_finished() => watched,
-            earlier => {
-                self.helper.create_directory().map_err(io_failure)?;
-                control.set_standby(false).map_err(Unknown::failed)?;
-                let deadline = Instant::now() + START_TIMEOUT;
-                while control.is_running() && control.is_finished() && Instant::now() < deadline {
-                    sleep(POLL_INTERVAL).await;
-                }
-                // An earlier release leaves the report that it has read.
-                if earlier.is_none() {
-                    control.clear_report().map_err(Unknown::failed)?;
-                }
-                let row_gaps = match settings.peers.is_empty() {
-                    true => RowGaps::default(),
-                    false => self.row_gaps(&RowGaps::default()).await,
-                };
-                WriteHold {
-                    listener: settings.clone(),
-                    row_gaps,
-                }
-            }
-        };
-        standby.watched = Some(watched.clone());
-        standby.accepts_loss |= self
-            .link
-            .active_plan()
-            .is_some_and(|plan| plan.accepts_loss);
-        standby.observe().await;
+        let watched = standby.begin_watch(settings).await?;
         control
             .set_standby(true)
             .and_then(|()| control.release())
@@ -159,6 +136,18 @@ impl Protector {
         self.memory.unanswered_ms.send_replace(unanswered_ms);
     }
 
+    /// Notes that this daemon did not run for a while during a plan. A listener reports its own pause.
+    pub async fn note_pause(&self) -> Result<(), Unknown> {
+        let is_listening = self.control().is_running();
+        let mut standby = self.standby().await?;
+        let has_peers = standby
+            .watched
+            .as_ref()
+            .is_some_and(|it| !it.listener.peers.is_empty());
+        standby.note((has_peers && !is_listening).then_some(Note::Paused));
+        Ok(())
+    }
+
     /// Starts, keeps or ends the standby, and returns the losses to report now. Called at least once a
     /// second.
     pub async fn watch_replication(&self) -> Result<Vec<LostData>, Unknown> {
@@ -173,16 +162,11 @@ impl Protector {
         let (plan, is_known) = (self.link.active_plan(), self.link.applied().is_some());
         // The first sample after the plan covers its end. The listener then exits, and a later sample
         // would report an operator's restart as the plan's loss.
-        let control = self.control();
-        let is_over = standby.watched.is_some()
-            && plan.is_none()
-            && is_known
-            && control.is_finished()
-            && control.is_released();
+        let is_over = standby.watched.is_some() && plan.is_none() && is_known && standby.is_idle();
         if !(std::mem::replace(&mut standby.cache.was_over, is_over) && is_over) {
             standby.observe().await;
         }
-        let maintained = standby.maintain(plan.is_some()).await;
+        let maintained = standby.maintain(plan).await;
         let result = maintained.and(standby.save().await);
         if standby.unreported.is_empty()
             || !is_known
@@ -200,7 +184,7 @@ impl Protector {
         standby.save().await
     }
 
-    /// Protects a replicating node before its rehearsal, which may come late or never.
+    /// Watches a replicating node before its rehearsal, which may come late or never.
     async fn join_plan(&self, plan: PlanId) -> Result<(), Unknown> {
         if !self.adapter.can_refuse_clients()
             || self.standby().await?.cache.checked_plan == Some(plan)
@@ -223,11 +207,48 @@ impl Protector {
             return Ok(());
         };
         session.process().await?;
-        session.check_listener().await
+        session.watch_for_outages().await.map(drop)
     }
 }
 
 impl Standby<'_> {
+    /// Starts to watch the node, and ends a listener with other settings unless it has stored writes.
+    pub(super) async fn begin_watch(&mut self, settings: &Settings) -> Result<WriteHold, Unknown> {
+        let (protector, control) = (self.protector, self.protector.control());
+        let watched = match self.watched.clone() {
+            Some(watched) if watched.listener == *settings || !control.is_finished() => watched,
+            Some(watched) if control.is_running() && watched.listener.covers(settings) => watched,
+            earlier => {
+                protector.helper.create_directory().map_err(io_failure)?;
+                control.set_standby(false).map_err(Unknown::failed)?;
+                let deadline = Instant::now() + START_TIMEOUT;
+                while control.is_running() && control.is_finished() && Instant::now() < deadline {
+                    sleep(POLL_INTERVAL).await;
+                }
+                // An earlier release leaves the report that it has read.
+                if earlier.is_none() {
+                    control.clear_report().map_err(Unknown::failed)?;
+                }
+                let row_gaps = match earlier.filter(|it| !it.listener.peers.is_empty()) {
+                    _ if settings.peers.is_empty() => RowGaps::default(),
+                    Some(earlier) => earlier.row_gaps,
+                    None => protector.row_gaps(&RowGaps::default()).await,
+                };
+                WriteHold {
+                    listener: settings.clone(),
+                    row_gaps,
+                }
+            }
+        };
+        self.watched = Some(watched.clone());
+        self.accepts_loss |= protector
+            .link
+            .active_plan()
+            .is_some_and(|plan| plan.accepts_loss);
+        self.observe().await;
+        Ok(watched)
+    }
+
     /// Takes a sample of a node that peers replicate to.
     pub(super) async fn observe(&mut self) {
         let Some(WriteHold { listener, .. }) = self
@@ -288,24 +309,29 @@ impl Standby<'_> {
         Ok(())
     }
 
+    /// Whether the listener is neither held nor has writes to deliver.
+    fn is_idle(&self) -> bool {
+        let control = self.protector.control();
+        control.is_finished() && (control.is_released() || !self.can_listen)
+    }
+
     /// Restarts a listener that was killed, and ends the watch once nothing needs one.
-    async fn maintain(&mut self, is_plan_active: bool) -> Result<(), Unknown> {
+    async fn maintain(&mut self, plan: Option<ActivePlan>) -> Result<(), Unknown> {
         let Some(watched) = self.watched.clone() else {
             return Ok(());
         };
         let (protector, control) = (self.protector, self.protector.control());
-        control
-            .set_standby(is_plan_active)
-            .map_err(Unknown::failed)?;
+        let is_wanted = plan.is_some_and(|plan| plan.needs_listener(self.restarted_by));
+        control.set_standby(is_wanted).map_err(Unknown::failed)?;
         let is_running = control.is_running();
-        let is_idle = control.is_finished() && (control.is_released() || !self.can_listen);
+        let is_idle = self.is_idle();
         if is_idle {
             self.collect_report().await?;
         }
         if is_running {
             return Ok(());
         }
-        if is_idle && !is_plan_active {
+        if is_idle && plan.is_none() {
             if let Some(session) = Session::try_open(protector).await
                 && session?.state.hold.is_none()
             {
@@ -316,6 +342,7 @@ impl Standby<'_> {
                 };
             }
         } else if self.can_listen
+            && (is_wanted || !is_idle)
             && self
                 .cache
                 .restarted_at

@@ -78,6 +78,8 @@ pub struct Database {
     pub credentials_file: Option<PathBuf>,
     /// Whether Aegis's secrets and shield settings are carried across a restart. Defaults to true.
     pub carry_secrets: Option<bool>,
+    /// Whether new requests to Aegis wait during a planned restart. Defaults to true.
+    pub clients_wait: Option<bool>,
     /// The certificate to trust if the database serves HTTPS: either its own or its CA's.
     pub ca_file: Option<PathBuf>,
     /// The name in the database's certificate, if it differs from the host in `address`.

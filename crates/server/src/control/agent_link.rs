@@ -5,6 +5,8 @@
 //! members. It also sends the leader reports, health samples and requests for permits (short leases
 //! to drain, restart or start the database).
 
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +21,7 @@ use aegis_updates_core::fleet::intent::Permit;
 use aegis_updates_core::fleet::observation::Observation;
 use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::host_machine::AppliedState;
+use aegis_updates_core::plans::balancer_waits::{self, BalancerWait};
 use aegis_updates_core::plans::spec::{DrainExpiry, Release};
 use aegis_updates_core::releases::repository::Repository;
 use aegis_updates_core::state_machine::commands::release::roll_newest;
@@ -33,8 +36,10 @@ use tokio::sync::watch;
 
 use super::member_service::MemberService;
 use super::peers::client;
-use super::peers::wire::{ChunkRequest, PermitRequest};
+use super::peers::wire::{ChunkRequest, PermitRequest, SOURCES};
 use super::service::{StatusService as _, WriteError};
+
+const SOURCES_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Connects the agent of `node` to the member in the same daemon.
 pub struct AgentLink {
@@ -78,6 +83,29 @@ impl ClusterLink for AgentLink {
     fn active_plan(&self) -> Option<ActivePlan> {
         let state = self.member_service.replica().state();
         ActivePlan::of(state.active_plan_of(&self.node)?, &self.node)
+    }
+
+    fn optional_waits(&self) -> BTreeSet<BalancerWait> {
+        let state = self.member_service.replica().state();
+        let plan = state.active_plan_of(&self.node);
+        plan.map(|plan| balancer_waits::optional(plan, state.head.version))
+            .unwrap_or_default()
+    }
+
+    fn sources_of(&self, peer: &Peer, aliases: BTreeSet<IpAddr>) -> BoxFuture<'_, Vec<SocketAddr>> {
+        let (replica, name) = (self.member_service.replica(), peer.name.parse::<NodeName>());
+        let member = name
+            .ok()
+            .and_then(|name| Some(replica.state().nodes.get(&name)?.member));
+        Box::pin(async move {
+            let Some(member) = member else {
+                return Vec::new();
+            };
+            let peers = replica.member().peer_client();
+            client::request(&peers, member, SOURCES, &aliases, SOURCES_TIMEOUT)
+                .await
+                .unwrap_or_default()
+        })
     }
 
     fn peers(&self) -> Vec<Peer> {

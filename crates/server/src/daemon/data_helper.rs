@@ -11,6 +11,7 @@ use std::sync::Arc;
 use aegis_updates_host::adapter::Adapter;
 use aegis_updates_host::adapter::aegis::Credentials;
 use aegis_updates_host::agent::cluster_link::ClusterLink;
+use aegis_updates_host::availability::readiness::ReadinessSwitch;
 use aegis_updates_host::helper::{self, Job};
 use aegis_updates_host::process::ProcessManager;
 use aegis_updates_host::protection::Protector;
@@ -44,6 +45,7 @@ pub fn protector(
     adapter: Arc<Adapter>,
     process: Arc<dyn ProcessManager>,
     link: Arc<dyn ClusterLink>,
+    readiness: ReadinessSwitch,
 ) -> Protector {
     let (dirs, database) = (DataDirectory::of(config), &config.database);
     let (path, is_supervised) = (config_path.to_owned(), process.uses_configured_launch());
@@ -68,6 +70,8 @@ pub fn protector(
         data_dir: database.data(),
         configured_launch: Arc::new(configured_launch),
         carries_secrets: database.carry_secrets.unwrap_or(true),
+        clients_wait: database.clients_wait.unwrap_or(true),
+        readiness,
         memory: Default::default(),
     }
 }

@@ -6,6 +6,7 @@
 //! URL prefixes from which the cluster allows downloads.
 
 use std::error::Error as _;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +30,7 @@ use aegis_updates_host::forecast::Forecaster;
 use aegis_updates_host::process::ProcessManager;
 use aegis_updates_host::protection::catalog::Catalog;
 use aegis_updates_host::protection::preview::DataPreview;
+use aegis_updates_host::protection::sources;
 use aegis_updates_host::shared_binary::{self, Neighbors};
 use aegis_updates_host::storage::files;
 use aegis_updates_host::trust;
@@ -76,6 +78,9 @@ pub(crate) struct DaemonHost {
     /// The copies of the data directory. `None` in the same case.
     pub catalog: Option<Catalog>,
     pub neighbors: Neighbors,
+    pub clients_wait: bool,
+    /// `host:port` at which this daemon reaches its database.
+    pub database: String,
 }
 
 impl LocalHost for DaemonHost {
@@ -165,6 +170,13 @@ impl LocalHost for DaemonHost {
                 Some(forecaster) => forecaster.forecast().await,
                 None => Forecast::default(),
             }
+        })
+    }
+
+    fn sources_towards(&self, database: String) -> BoxFuture<'_, Vec<SocketAddr>> {
+        Box::pin(async move {
+            let launch = async { self.forecaster()?.launch().await }.await;
+            sources::towards(&database, launch.as_ref()).await
         })
     }
 
@@ -315,6 +327,8 @@ impl DaemonHost {
             preview: self.data_preview.as_ref()?,
             install: &self.paths.install,
             port: port.parse().ok()?,
+            address: &self.database,
+            clients_wait: self.clients_wait,
         })
     }
 
@@ -389,6 +403,8 @@ mod tests {
                 inspector: Arc::new(Inspector::new(path.clone(), path.clone())),
                 run_checks: Arc::new(|| Box::pin(async { Vec::new() })),
                 data_preview: None,
+                clients_wait: true,
+                database: String::new(),
                 catalog: None,
                 neighbors: Arc::new(Vec::new),
                 readiness: ReadinessSwitch::new(State::Ready, ""),

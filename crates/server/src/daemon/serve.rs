@@ -274,6 +274,10 @@ async fn start_control_plane(
             Arc::new(move || host::process_manager(&config, &path))
         },
         neighbors: super::neighbors::of(config, config_path),
+        clients_wait: config.database.clients_wait.unwrap_or(true),
+        database: host::database_endpoint(&config.database.address)
+            .unwrap_or_default()
+            .to_owned(),
         data_preview: Some(DataPreview::new(
             adapter.clone(),
             super::data_helper::helper(config, config_path),

@@ -79,6 +79,7 @@ impl Worker<'_> {
             adapter,
             manager,
             link.clone(),
+            self.readiness.clone(),
         );
         let effects = Executor::new(self.ledger, self.adapter, process, link, paths, lock);
         let path = self.config_path.to_owned();

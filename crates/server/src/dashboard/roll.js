@@ -6,7 +6,8 @@ import { uploadRelease } from "./upload.js";
 
 /**
  * @typedef {{version: string, binary_url?: string, sha256?: string, archive_sha256?: string, strategy: object}} PlanRequest
- * @typedef {{node: string, leads: boolean, running: ?string, already_there: boolean, artifact_error: ?string}} PreviewNode
+ * @typedef {{node: string, leads: boolean, running: ?string, already_there: boolean, artifact_error: ?string,
+ *   forecast?: {clients: ?string}}} PreviewNode
  * @typedef {{waves: PreviewNode[][], version: ?string, binary_url: ?string, binary_path: ?string, sha256: ?string,
  *   archive_sha256: ?string, selected_by: ?string, takes_ms: number, cautions: string[], blocked: {detail: string}[],
  *   refused: ?{error: string, remedy: string}, ready: boolean, basis: ?string}} Preview
@@ -58,9 +59,10 @@ function notice(title, tone, messages) {
 }
 
 /** @param {PreviewNode} node */
-function describeNode({ node, leads, running, already_there: isCurrent }) {
+function describeNode({ node, leads, running, already_there: isCurrent, forecast }) {
+  const clients = forecast?.clients ? `; new requests ${forecast.clients === "wait" ? "wait" : "fail"} during its restart` : "";
   const version = running ?? "an unknown version";
-  return `${node}${leads ? " (leader)" : ""}, ${isCurrent ? `already runs this binary as ${version}` : `now on ${version}`}`;
+  return `${node}${leads ? " (leader)" : ""}, ${isCurrent ? `already runs this binary as ${version}` : `now on ${version}`}${clients}`;
 }
 
 /**

@@ -255,6 +255,7 @@ impl Host {
             log: self.directory.join("database.log"),
             credentials_file: None,
             carry_secrets: None,
+            clients_wait: None,
             stop_signal: None,
             ca_file: None,
             tls_name: None,

@@ -72,6 +72,7 @@ pub fn spec(nodes: Option<&[u64]>, strategy: Strategy) -> Spec {
         nodes: nodes.map(|numbers| numbers.iter().map(|number| node_name(*number)).collect()),
         strategy,
         data: Default::default(),
+        kept_waits: Default::default(),
     }
 }
 

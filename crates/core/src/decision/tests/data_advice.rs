@@ -246,6 +246,7 @@ fn missing_data_is_restored_by_a_rollback_or_accepted_by_a_restart() {
                 ..Strategy::default()
             },
             data: DataPolicy::new(&["documents".to_owned()], false).unwrap(),
+            kept_waits: Default::default(),
         }));
         fixture.commit(Command::ExecutePlan(ExecutePlan {
             plan: PlanId(2),

@@ -310,6 +310,7 @@ fn plan() -> Plan {
         is_manual_rollback: false,
         snapshot: None,
         data: Default::default(),
+        kept_waits: Default::default(),
         rollback_data: Default::default(),
     }
 }

@@ -7,6 +7,7 @@ use crate::base::failure::Class;
 use crate::fleet::observation::{IntentResult, Rejoin};
 use crate::fleet::view::Replication;
 use crate::host_machine::{Acknowledgement, Input};
+use crate::plans::balancer_waits::BalancerWait;
 use crate::plans::progress::Step;
 
 fn replica(caught_up: Result<(), String>) -> Option<Replication> {
@@ -119,6 +120,24 @@ fn only_a_new_acknowledgement_of_the_current_readiness_ends_a_wait() {
         assert_eq!(harness.entered_steps().last(), Some(&step));
         acknowledge(&mut harness, ready, now_ms);
         assert_eq!(harness.entered_steps().last(), Some(&next));
+    }
+}
+
+#[test]
+fn each_wait_for_a_balancer_is_skipped_separately() {
+    for (skipped, reached) in [
+        (&[BalancerWait::ReadySettle][..], Step::Draining),
+        (&[BalancerWait::DrainGrace], Step::Rejoining),
+        (&BalancerWait::ALL, Step::Soaking),
+    ] {
+        let mut harness = Harness::new();
+        harness.commit_intent(update());
+        let deadlines = &mut harness.applied.intent.as_mut().unwrap().deadlines;
+        (deadlines.drain_grace, deadlines.ready_settle) =
+            (Millis::seconds(3_600), Millis::seconds(3_600));
+        harness.send(Input::SkippedWaits(skipped.iter().copied().collect()));
+        harness.run_for(15_000);
+        assert_eq!(harness.entered_steps().last(), Some(&reached));
     }
 }
 

@@ -7,9 +7,12 @@
 //! are identified by number: node 2 is `n2`, and node 1 is the leader.
 
 use crate::base::digest::Digest;
+use crate::base::duration::Millis;
 use crate::base::limits::EDITS_KEPT;
+use crate::base::version::Cluster;
 use crate::fleet::intent::Goal;
 use crate::fleet::observation::IntentResult;
+use crate::plans::balancer_waits::{self, BalancerWait};
 use crate::plans::deadlines::Deadlines;
 use crate::plans::origins::with_archive_digest;
 use crate::plans::strategy::Strategy;
@@ -29,7 +32,38 @@ pub fn edit(url: &str, sha256: Digest) -> Command {
             sha256,
         }),
         revision: None,
+        kept_waits: Default::default(),
     })
+}
+
+#[test]
+fn wait_that_an_operator_sets_is_kept_even_at_its_default() {
+    let mut cluster = TestCluster::staging(3, Strategy::default());
+    let optional = |cluster: &TestCluster| {
+        Vec::from_iter(balancer_waits::optional(
+            cluster.state.plan(PLAN).unwrap(),
+            cluster.state.head.version,
+        ))
+    };
+    let request = serde_json::json!({ "drain_grace": "7s", "ready_settle": "1s" });
+    let deadlines = Deadlines {
+        ready_settle: Millis::seconds(1),
+        ..Deadlines::default()
+    };
+    assert!(balancer_waits::kept(&request, &deadlines, Cluster::FOURTH).is_empty());
+    let edit = Command::EditPlan(EditPlan {
+        plan: PLAN,
+        kept_waits: balancer_waits::kept(&request, &deadlines, Cluster::FIFTH),
+        deadlines,
+        source: None,
+        revision: None,
+    });
+    cluster.state.head.version = Cluster::FOURTH;
+    assert!(cluster.apply_as_operator(edit.clone()).is_err() && optional(&cluster).is_empty());
+    cluster.state.head.version = Cluster::FIFTH;
+    assert_eq!(optional(&cluster), BalancerWait::ALL);
+    cluster.apply_as_operator(edit).unwrap();
+    assert_eq!(optional(&cluster), [BalancerWait::Drain]);
 }
 
 #[test]

@@ -66,6 +66,7 @@ fn edited_timeouts_reach_running_node_of_active_plan() {
         deadlines: deadlines.clone(),
         source: None,
         revision: None,
+        kept_waits: Default::default(),
     });
     let revision = cluster.plan().revision + 1;
     assert_eq!(

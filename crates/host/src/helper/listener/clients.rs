@@ -2,6 +2,10 @@
 //!
 //! A firewall's reset reaches only the client. Aegis would wait for the rest of the request and
 //! never exit, so the database's own socket is reset, once its request has had time to finish.
+//!
+//! A pool replaces a connection that was reset while idle, but a request that crosses the reset
+//! fails. The next request is least likely just after a response, so a connection in use is reset
+//! then.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,19 +16,27 @@ use tokio::time::{Instant, sleep};
 
 use super::{OWN_MARK, POLL_INTERVAL, Settings};
 use crate::adapter::fence_source;
-use crate::process::proc;
 use crate::process::tcp::{self, Socket, StateFlags, Traffic};
+use crate::process::{is_computing, proc};
 
 /// How long a request may take to finish, and how long the database may then take to abandon it.
 pub const REQUEST_GRACE: Duration = Duration::from_secs(5);
 /// A shorter silence may be the pause before a request, or within a response.
-const QUIET_MS: u32 = 100;
+const QUIET_MS: u32 = 300;
+/// A load balancer has drained the node, so it sends no further request.
+const BALANCER_QUIET_MS: u32 = 100;
+/// A client that has not sent its next request by then pauses between requests.
+const PAUSE_MS: u32 = 4;
+/// Up to this many segments may be a TLS handshake, which a request follows at once.
+const HANDSHAKE_SEGMENTS: u32 = 4;
 
 pub struct Clients<'a> {
     settings: &'a Settings,
     /// The sockets that were reset, or whose request could not be cut.
     inodes: Vec<u64>,
     has_cut_request: bool,
+    /// The database's process, once it was needed.
+    server: Option<u32>,
 }
 
 impl<'a> Clients<'a> {
@@ -33,19 +45,37 @@ impl<'a> Clients<'a> {
             settings,
             inodes: Vec::new(),
             has_cut_request: false,
+            server: None,
         }
     }
 
     /// Resets each connection when its request has finished, or after `grace`. Fails if a request is
     /// left that the kernel cannot cut.
     pub async fn disconnect(&mut self, grace: Duration) -> io::Result<()> {
-        let (deadline, mut first_seen) = (Instant::now() + grace, BTreeMap::new());
+        let (began, mut first_seen) = (Instant::now(), BTreeMap::new());
         loop {
-            let mut is_waiting = false;
-            for socket in self.connections()? {
+            let is_early = began.elapsed() < grace.min(Duration::from_millis(QUIET_MS.into()));
+            // A client without pauses must not keep all others waiting.
+            let pause_ms = if is_early { PAUSE_MS } else { 0 };
+            let mut is_waiting = is_early && !self.connections(StateFlags::SYN_RECV)?.is_empty();
+            for socket in self.connections(StateFlags::ESTABLISHED | StateFlags::CLOSE_WAIT)? {
+                let is_drained = self.is_drained(&socket);
+                let is_busy = !is_drained
+                    && socket.traffic().is_some_and(Traffic::is_ambiguous)
+                    && self.is_server_busy(&socket);
+                let socket = socket.refreshed();
                 let traffic = socket.traffic();
                 let first = *first_seen.entry(socket.remote()).or_insert(traffic);
-                if !has_finished(first, traffic) && Instant::now() < deadline {
+                let quiet_ms = if is_drained {
+                    BALANCER_QUIET_MS
+                } else {
+                    QUIET_MS
+                };
+                let has_finished = first.zip(traffic).is_some_and(|(first, now)| {
+                    !now.is_in_request(is_busy)
+                        && (is_quiet(now, quiet_ms) || has_just_responded(first, now, pause_ms))
+                });
+                if !has_finished && began.elapsed() < grace {
                     is_waiting = true;
                     continue;
                 }
@@ -86,9 +116,23 @@ impl<'a> Clients<'a> {
         owner.is_err() && self.has_cut_request
     }
 
-    fn connections(&self) -> io::Result<Vec<Socket>> {
-        let mut sockets =
-            block_in_place(|| tcp::sockets(StateFlags::ESTABLISHED | StateFlags::CLOSE_WAIT))?;
+    /// Whether the connection is a balancer's, or most likely the daemon's own on a host behind one.
+    fn is_drained(&self, socket: &Socket) -> bool {
+        let (balancers, client) = (&self.settings.balancers, socket.remote().ip());
+        balancers.contains(&client) || !balancers.is_empty() && client == socket.local().ip()
+    }
+
+    fn is_server_busy(&mut self, socket: &Socket) -> bool {
+        block_in_place(|| {
+            self.server = self
+                .server
+                .or_else(|| proc::find_socket_owner(&[socket.inode()]).ok()?);
+            self.server.is_some_and(is_computing)
+        })
+    }
+
+    fn connections(&self, states: StateFlags) -> io::Result<Vec<Socket>> {
+        let mut sockets = block_in_place(|| tcp::sockets(states))?;
         sockets.retain(|socket| {
             socket.is_at(self.settings.bind, self.settings.database.port())
                 && socket.remote().ip() != fence_source(self.settings.database.ip())
@@ -98,26 +142,26 @@ impl<'a> Clients<'a> {
     }
 }
 
-/// Whether the client was the last to send. The kernel's times have a resolution of a few
-/// milliseconds, and equal times usually mean a fast response. If the traffic is unknown, a request
-/// may be running.
+/// If the traffic is unknown, a request may be running.
 fn awaits_response(traffic: Option<Traffic>) -> bool {
-    traffic.is_none_or(|traffic| {
-        traffic.segments_received > 0
-            && (traffic.segments_sent == 0 || traffic.received_ago_ms < traffic.sent_ago_ms)
-    })
+    traffic.is_none_or(Traffic::awaits_response)
 }
 
-/// Whether the connection is between two requests. A busy keep-alive connection is never quiet, so an
-/// exchange since `first` also counts.
-fn has_finished(first: Option<Traffic>, now: Option<Traffic>) -> bool {
-    let Some(now) = now.filter(|_| !awaits_response(now)) else {
-        return false;
+const fn is_quiet(traffic: Traffic, for_ms: u32) -> bool {
+    traffic.unacknowledged_bytes == 0 && traffic.sent_ago_ms >= for_ms
+}
+
+/// Whether a connection that is in no request has finished one since `first`.
+const fn has_just_responded(first: Traffic, now: Traffic, pause_ms: u32) -> bool {
+    // The database needs a moment to become busy with a request that has just arrived.
+    let pause_ms = if now.is_ambiguous() {
+        2 * PAUSE_MS
+    } else {
+        pause_ms
     };
-    let has_exchanged = first.is_some_and(|first| {
-        now.segments_sent != first.segments_sent && now.segments_received != first.segments_received
-    });
-    now.unacknowledged_bytes == 0 && (has_exchanged || now.sent_ago_ms >= QUIET_MS)
+    now.has_exchanged_since(first)
+        && now.segments_received > HANDSHAKE_SEGMENTS
+        && now.sent_ago_ms >= pause_ms
 }
 
 #[cfg(test)]
@@ -125,15 +169,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unknown_traffic_never_shows_that_a_request_has_finished() {
-        let start = Some(Traffic::default());
-        let responding = Some(Traffic {
-            segments_sent: 1,
-            segments_received: 1,
-            ..Traffic::default()
-        });
-        assert!(awaits_response(None) && !awaits_response(start));
-        assert!(has_finished(start, responding));
-        assert!(!has_finished(None, responding) && !has_finished(start, None));
+    fn connection_in_use_is_reset_only_after_a_response() {
+        // The ages of the last response and request, the unacknowledged and unsent bytes, and the
+        // segments in each direction.
+        for (case, [sent, received, unacknowledged, unsent, segments], expected) in [
+            ("pause", [8, 12, 0, 0, 9], true),
+            ("fast response", [8, 8, 90, 0, 9], true),
+            ("request may follow at once", [0, 4, 90, 0, 9], false),
+            ("request in the response's tick", [4, 4, 0, 0, 9], false),
+            ("acknowledged fast response", [40, 40, 0, 0, 9], true),
+            ("slow request", [900, 800, 0, 0, 9], false),
+            ("download", [80, 120, 9000, 5000, 9], false),
+            ("TLS handshake", [80, 120, 0, 0, 2], false),
+        ] {
+            let now = Traffic {
+                sent_ago_ms: sent,
+                acknowledged_ago_ms: received,
+                received_ago_ms: received,
+                unacknowledged_bytes: unacknowledged,
+                unsent_bytes: unsent,
+                segments_sent: segments,
+                segments_received: segments,
+            };
+            assert_eq!(
+                !now.is_in_request(false) && has_just_responded(Traffic::default(), now, PAUSE_MS),
+                expected,
+                "{case}"
+            );
+            assert!(!has_just_responded(now, now, 0), "{case}");
+        }
     }
 }

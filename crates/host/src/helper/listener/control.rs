@@ -19,7 +19,7 @@
 use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use aegis_updates_core::data::host::Fence;
 use aegis_updates_core::data::replication::Report;
@@ -30,9 +30,6 @@ use crate::storage::files::describe;
 use crate::storage::files::io_context;
 use crate::storage::{files, json_file};
 use crate::system::boot_clock;
-
-/// How long the lease lasts without renewal. It is longer than a daemon needs to restart.
-const LEASE: Duration = Duration::from_secs(30);
 
 /// The directory that holds these files and the stored writes.
 #[derive(Debug, Clone)]
@@ -55,6 +52,8 @@ pub(super) enum Flag {
     Cut,
     /// The hold has no fence, because a request could not be cut.
     Unfenced,
+    /// The listener did not run for a while. This is part of the report.
+    Paused,
 }
 
 impl Flag {
@@ -66,6 +65,7 @@ impl Flag {
             Self::MarkerV6 => "marker.v6",
             Self::Cut => "cut",
             Self::Unfenced => "unfenced",
+            Self::Paused => "paused",
         }
     }
 }
@@ -113,18 +113,21 @@ impl Control {
         self.touch("lease")
     }
 
-    fn is_lease_expired(&self) -> bool {
-        let renewed = fs::metadata(self.directory.join("lease")).and_then(|lease| lease.modified());
-        renewed.map_or(true, |at| at.elapsed().is_ok_and(|age| age > LEASE))
+    /// Returns a value that changes with each renewal.
+    pub(super) fn last_renewal(&self) -> Option<SystemTime> {
+        fs::metadata(self.directory.join("lease"))
+            .ok()?
+            .modified()
+            .ok()
     }
 
-    /// Whether the replay may start, because the daemon has allowed it or its lease has expired.
+    /// Whether the daemon has allowed the replay.
     pub(crate) fn is_released(&self) -> bool {
-        self.directory.join("release").exists() || self.is_lease_expired()
+        self.directory.join("release").exists()
     }
 
     pub(super) fn wants_standby(&self) -> bool {
-        self.directory.join("standby").exists() && !self.is_lease_expired()
+        self.directory.join("standby").exists()
     }
 
     pub(super) fn set(&self, flag: Flag, is_set: bool) -> Result<(), String> {
@@ -241,6 +244,7 @@ impl Control {
         let mut report: Report = report.map_err(describe)?.unwrap_or_default();
         let refusals = fs::metadata(self.directory.join("lock")).map_or(0, |lock| lock.len());
         report.dropped = report.dropped.max(refusals);
+        report.paused = self.has(Flag::Paused);
         Ok(report)
     }
 
@@ -258,6 +262,7 @@ impl Control {
 
     pub(crate) fn clear_report(&self) -> Result<(), String> {
         self.touch("lock")?;
+        self.set(Flag::Paused, false)?;
         self.remove("report.json")
     }
 

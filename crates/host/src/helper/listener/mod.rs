@@ -1,5 +1,5 @@
 //! The listener: a process that stores the writes that peers replicate while the database is down,
-//! and replays them in order. It runs for the length of a plan.
+//! and replays them in order. It runs from the node's restart to the end of the plan.
 //!
 //! ```text
 //!            +--a write finds the port closed--> Diverting --+
@@ -9,7 +9,7 @@
 //!            +----------------------------+------------------+
 //! ```
 //!
-//! For a planned restart the daemon *holds* the listener, which then also refuses clients. The time
+//! For a planned restart the daemon *holds* the listener, which then also shuts clients out. The time
 //! until the replay begins is a *fence*: the data is known not to change. The daemon *releases* the
 //! listener after it has checked the data. The standby is no fence, because clients reach the
 //! database. If the daemon stops renewing its lease, the listener replays and exits without it.
@@ -19,12 +19,14 @@
 
 mod clients;
 mod control;
+mod lease;
 mod peers;
 mod queue;
 mod rules;
 #[cfg(test)]
 mod tests;
 mod upstream;
+mod waiting;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -34,7 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Semaphore};
 use tokio::task::{JoinSet, block_in_place};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::TaskTracker;
@@ -42,6 +44,7 @@ use tokio_util::task::TaskTracker;
 use self::clients::{Clients, REQUEST_GRACE};
 use self::control::Flag;
 pub use self::control::{Control, fence_marker};
+use self::lease::Lease;
 use self::queue::Queue;
 pub use self::rules::probe;
 use self::rules::{Mode, Rules};
@@ -49,6 +52,8 @@ use self::upstream::{Delivery, Upstream};
 
 /// If the queue is no shorter after this much replay, new writes are let past it.
 const CATCH_UP_INTERVAL: Duration = Duration::from_secs(30);
+/// How long clients wait for the database. They are then refused, so that a proxy fails over.
+const CLIENT_WAIT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The most disk space that stored writes may use. Further writes are refused.
@@ -69,12 +74,39 @@ pub struct Settings {
     pub peers: BTreeSet<IpAddr>,
     #[serde(default)]
     pub refuses_clients: bool,
+    /// Clients that are shut out wait for `CLIENT_WAIT` before they are refused.
+    #[serde(default)]
+    pub clients_wait: bool,
+    /// The load balancers that an agent check drains. They never wait, because that would delay their
+    /// health checks.
+    #[serde(default)]
+    pub balancers: BTreeSet<IpAddr>,
+}
+
+impl Settings {
+    /// Whether a listener with these settings can stay in place of one with `wanted`. Replacing it
+    /// would leave a moment without protection.
+    pub fn covers(&self, wanted: &Self) -> bool {
+        let fixed = |it: &Self| {
+            (
+                it.database,
+                it.bind,
+                it.refuses_clients,
+                it.clients_wait,
+                it.peers.is_empty(),
+            )
+        };
+        fixed(self) == fixed(wanted) && self.peers.is_superset(&wanted.peers)
+    }
 }
 
 struct Listener {
     settings: Settings,
     control: Control,
+    lease: Lease,
     upstream: Upstream,
+    /// Limits the clients' requests that wait in this process.
+    waiting_slots: Semaphore,
     state: Mutex<State>,
     connections: TaskTracker,
     /// The writes that this process is passing on. A fence must wait for them.
@@ -126,6 +158,8 @@ async fn listen(
         upstream: Upstream::new(&settings),
         settings,
         control: control.clone(),
+        lease: Lease::new(control.clone()),
+        waiting_slots: waiting::slots(),
         state: Mutex::new(State {
             rules,
             queue: None,
@@ -139,7 +173,7 @@ async fn listen(
         let mut state = listener.state.lock().await;
         state.rules.set(Mode::Standby).await?;
         control.announce()?;
-        if queue.length() == 0 && control.is_released() {
+        if queue.length() == 0 && listener.lease.is_released() {
             listener.stand_by(&mut state).await?;
         } else {
             state.queue = Some(queue);
@@ -147,9 +181,12 @@ async fn listen(
         }
     }
     let accept = |socket| peers::accept(socket, listener.clone());
-    let _accepting: JoinSet<()> = sockets.into_iter().map(accept).collect();
+    let mut tasks: JoinSet<()> = sockets.into_iter().map(accept).collect();
+    let own = listener.clone();
+    tasks.spawn(async move { own.lease.keep_time(!own.settings.peers.is_empty()).await });
     tokio::select! {
         result = listener.follow_daemon() => result?,
+        result = listener.limit_wait() => result?,
         _ = nft.wait() => return Err("nft exited, which removed its rules".to_owned()),
     }
     let _ = nft.kill().await;
@@ -158,14 +195,14 @@ async fn listen(
 
 impl Listener {
     async fn follow_daemon(&self) -> Result<(), String> {
-        let (control, mut fences, mut wanted_at) = (&self.control, 0, Instant::now());
+        let (mut fences, mut wanted_at) = (0, Instant::now());
         loop {
-            if !control.is_released() {
+            if !self.lease.is_released() {
                 fences += 1;
                 self.hold(fences).await?;
                 wanted_at = Instant::now();
             }
-            let is_wanted = control.wants_standby();
+            let is_wanted = self.lease.wants_standby();
             if is_wanted {
                 wanted_at = Instant::now();
             }
@@ -185,6 +222,15 @@ impl Listener {
             }
             drop(state);
             sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Refuses clients once they have waited too long, whichever step is slow.
+    async fn limit_wait(&self) -> Result<(), String> {
+        loop {
+            sleep(RETRY_PAUSE).await;
+            let rules = &mut self.state.lock().await.rules;
+            rules.set(rules.mode()).await?;
         }
     }
 
@@ -219,11 +265,11 @@ impl Listener {
             drop(state);
         }
         loop {
-            if !self.control.is_released() {
+            if !self.lease.is_released() {
                 sleep(POLL_INTERVAL).await;
             } else if !self.is_database_up().await {
                 sleep(RETRY_PAUSE).await;
-            } else if self.control.is_released() {
+            } else if self.lease.is_released() {
                 return self.control.lower_fence();
             }
         }
@@ -263,7 +309,7 @@ impl Listener {
         while is_up {
             let mut guard = self.state.lock().await;
             let state = &mut *guard;
-            let Some(queue) = state.queue.as_mut().filter(|_| control.is_released()) else {
+            let Some(queue) = state.queue.as_mut().filter(|_| self.lease.is_released()) else {
                 return Ok(());
             };
             // Aegis rewrites its SQL file for each statement, so with large tables the peers can add
@@ -280,7 +326,7 @@ impl Listener {
                 // then reads `release`, while the daemon removes `release` and then reads `active`. At
                 // least one of them therefore sees the other's change.
                 control.set(Flag::Active, false)?;
-                return match control.is_released() {
+                return match self.lease.is_released() {
                     true => self.stand_by(state).await,
                     false => Ok(()),
                 };

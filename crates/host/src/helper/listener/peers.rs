@@ -1,5 +1,5 @@
-//! Serves the diverted connections: stores replicated writes, and forwards other requests, so that a
-//! health check sees the real state of the database.
+//! Serves the diverted connections. It stores replicated writes, makes clients' requests wait, and
+//! forwards health checks and heartbeats at once, so that they see the real state of the database.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -19,11 +19,12 @@ use tokio::time::{sleep, timeout};
 
 use super::rules::Mode;
 use super::upstream::{Delivery, QUERY_PATH, REPLICATED_HEADER, own_socket};
-use super::{Listener, POLL_INTERVAL, Settings};
+use super::waiting::{self, Connection};
+use super::{CLIENT_WAIT, Listener, POLL_INTERVAL, Settings};
 
 /// The Aegis database accepts request bodies of up to 10 MB.
 const BODY_MAX: usize = 10 << 20;
-const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
+const CONNECTION_TIMEOUT: Duration = CLIENT_WAIT.saturating_add(Duration::from_secs(30));
 const BACKLOG: u32 = 1024;
 
 /// Closes the connection, because any response would suggest that the database is running.
@@ -72,7 +73,10 @@ pub async fn accept(socket: TcpListener, listener: Arc<Listener>) {
 
 /// Serves one request. Without keep-alive, the next one follows the rules of its own time.
 async fn serve(stream: TcpStream, listener: Arc<Listener>) {
-    let service = service_fn(|request| respond(&listener, request));
+    let (Ok(local), Ok(remote)) = (stream.local_addr(), stream.peer_addr()) else {
+        return;
+    };
+    let service = service_fn(|request| respond(&listener, Connection { local, remote }, request));
     let connection = http1::Builder::new()
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service);
@@ -81,11 +85,17 @@ async fn serve(stream: TcpStream, listener: Arc<Listener>) {
 
 async fn respond(
     listener: &Arc<Listener>,
+    connection: Connection,
     request: Request<Incoming>,
 ) -> Result<Response<Body>, NoResponse> {
     let (request, unavailable) = (request.map(Body::new), StatusCode::SERVICE_UNAVAILABLE);
     let (method, path) = (request.method(), request.uri().path());
-    if method.is_safe() || path.starts_with("/api/v1/cluster/") {
+    let is_read = method.is_safe();
+    // If the database stays down, a read fails at once, because a proxy can repeat it elsewhere.
+    if path == "/health"
+        || path.starts_with("/api/v1/cluster/")
+        || is_read && !listener.state.lock().await.rules.makes_clients_wait()
+    {
         return forward(listener, request).await;
     }
     // A client may share a peer's address.
@@ -93,11 +103,11 @@ async fn respond(
         || path != QUERY_PATH
         || !request.headers().contains_key(REPLICATED_HEADER)
     {
-        let _writing = match listener.state.lock().await {
-            state if state.rules.mode() >= Mode::Closing => return Ok(reply(unavailable)),
-            _state => listener.forwarded_writes.token(),
+        let Some(token) = waiting::admit(listener, connection).await else {
+            return Ok(reply(unavailable));
         };
-        return forward(listener, request).await;
+        let _writing = (!is_read).then_some(token);
+        return forward(listener, request.map(|body| connection.guard(body))).await;
     }
     let (parts, body) = request.into_parts();
     let Ok(statement) = to_bytes(body, BODY_MAX).await else {

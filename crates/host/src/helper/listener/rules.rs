@@ -1,4 +1,7 @@
-//! The nftables rules that divert the peers' connections to the listener and refuse clients.
+//! The nftables rules that divert the peers' connections to the listener and shut clients out.
+//!
+//! A client waits if its SYN is dropped, because its kernel repeats the SYN. It has sent no request
+//! yet, so nothing remains if it gives up, and TLS makes no difference.
 //!
 //! `tproxy` hands a connection over without changing its packets, so a firewall sees the database's
 //! own port. Only the SYN needs the rule. An open connection therefore stays with the process that
@@ -16,9 +19,9 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::unix::pipe;
 use tokio::process::{Child, ChildStdin};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use super::{OWN_MARK, Settings};
+use super::{CLIENT_WAIT, OWN_MARK, Settings};
 use crate::adapter::{FENCE_SOURCE_V6, fence_source};
 use crate::helper::tools::{run_tool, tool_command};
 
@@ -43,6 +46,8 @@ pub enum Mode {
 pub struct Rules {
     table: Table,
     mode: Mode,
+    /// Set while new connections of clients wait.
+    waiting_since: Option<Instant>,
     commands: ChildStdin,
     output: Lines<BufReader<pipe::Receiver>>,
 }
@@ -60,12 +65,15 @@ pub async fn probe() -> Result<(), String> {
     let address = IpAddr::from(Ipv4Addr::LOCALHOST);
     let settings = Settings {
         database: (address, 1).into(),
-        bind: address,
+        // A wildcard needs the most kernel modules.
+        bind: Ipv4Addr::UNSPECIFIED.into(),
         peers: [address].into(),
         refuses_clients: true,
+        clients_wait: true,
+        balancers: [address].into(),
     };
     let table = Table::new(settings, vec![(address, 2).into()]);
-    let commands = [table.create(), table.rules(Mode::Fenced)].concat();
+    let commands = [table.create(), table.rules(Mode::Fenced, true)].concat();
     run_tool(tool_command("nft").arg("--check").arg(commands.join("; "))).await
 }
 
@@ -98,6 +106,7 @@ impl Rules {
         let mut rules = Self {
             table: Table::new(settings.clone(), targets),
             mode: Mode::Off,
+            waiting_since: None,
             commands: nft.stdin.take().ok_or("nft has no input")?,
             output: BufReader::new(reader).lines(),
         };
@@ -109,14 +118,29 @@ impl Rules {
         self.mode
     }
 
-    /// Replaces the rules atomically, and returns once the new ones are in effect.
+    pub const fn makes_clients_wait(&self) -> bool {
+        self.waiting_since.is_some()
+    }
+
+    /// Replaces the rules atomically, and returns once the new ones are in effect. Setting the same
+    /// mode again ends a wait that has lasted `CLIENT_WAIT`.
     pub async fn set(&mut self, mode: Mode) -> Result<(), String> {
-        if mode != self.mode {
+        let waiting_since = match mode {
+            Mode::Off | Mode::Standby | Mode::Diverting => None,
+            // The wait begins again with the fence, so a slow request leaves others the whole time.
+            Mode::Closing | Mode::Fenced if mode != self.mode => {
+                self.table.settings.clients_wait.then(Instant::now)
+            }
+            Mode::Closing | Mode::Fenced => {
+                self.waiting_since.filter(|at| at.elapsed() < CLIENT_WAIT)
+            }
+        };
+        if (mode, waiting_since) != (self.mode, self.waiting_since) {
             let flush = ["prerouting", "input"]
                 .map(|chain| format!("flush chain {} {chain}", self.table.name));
-            self.commit([flush.to_vec(), self.table.rules(mode)].concat())
-                .await?;
-            self.mode = mode;
+            let rules = self.table.rules(mode, waiting_since.is_some());
+            self.commit([flush.to_vec(), rules].concat()).await?;
+            (self.mode, self.waiting_since) = (mode, waiting_since);
         }
         Ok(())
     }
@@ -167,7 +191,7 @@ impl Table {
         ]
     }
 
-    fn rules(&self, mode: Mode) -> Vec<String> {
+    fn rules(&self, mode: Mode, clients_wait: bool) -> Vec<String> {
         let Settings { database, bind, .. } = self.settings;
         let destination = match bind.is_unspecified() {
             true => format!("tcp dport {} fib daddr type local", database.port()),
@@ -181,7 +205,7 @@ impl Table {
         let mut commands = Vec::new();
         for (chain, rules) in [
             ("prerouting", self.diversion(mode)),
-            ("input", self.refusal(mode)),
+            ("input", self.refusal(mode, clients_wait)),
         ] {
             let add = format!("add rule {} {chain}", self.name);
             if !rules.is_empty() {
@@ -219,7 +243,7 @@ impl Table {
             .collect()
     }
 
-    fn refusal(&self, mode: Mode) -> Vec<String> {
+    fn refusal(&self, mode: Mode, clients_wait: bool) -> Vec<String> {
         let refuse = match mode {
             Mode::Off | Mode::Standby | Mode::Diverting => return Vec::new(),
             Mode::Closing => format!("{SYN} goto refuse"),
@@ -227,7 +251,16 @@ impl Table {
         };
         // Only the listener's sockets are transparent.
         let diverted = (!self.targets.is_empty()).then(|| "socket transparent 1 accept".to_owned());
-        diverted.into_iter().chain([refuse]).collect()
+        let mut rules = Vec::from_iter(diverted);
+        if clients_wait {
+            let balancers = self.settings.balancers.iter();
+            rules.extend(
+                balancers.map(|it| format!("{SYN} {} saddr {it} goto refuse", family(*it))),
+            );
+            rules.push(format!("{SYN} drop"));
+        }
+        rules.push(refuse);
+        rules
     }
 }
 

@@ -5,13 +5,16 @@
 //! cautions, which are warnings about the kinds of data loss that it cannot detect.
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use aegis_updates_core::base::address::host_and_port;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::base::version::Cluster;
 use aegis_updates_core::plans::spec::{Kind, Release, Spec};
 use aegis_updates_core::state_machine::state::State;
+use aegis_updates_host::protection::sources::is_local;
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -33,6 +36,22 @@ impl MemberService {
         )
         .await
         .unwrap_or_default()
+    }
+
+    /// Returns the addresses from which this host connects to a member's database, and those of
+    /// `aliases` that belong to this host.
+    pub async fn sources_towards(&self, member: MemberId, aliases: Vec<IpAddr>) -> Vec<SocketAddr> {
+        let state = self.replica.state();
+        let Some(node) = state.node_of_member(member) else {
+            return Vec::new();
+        };
+        let mut sources = self
+            .local_host
+            .sources_towards(host_and_port(&node.address).to_owned())
+            .await;
+        let own = aliases.into_iter().filter(|it| is_local(*it));
+        sources.extend(own.map(|it| SocketAddr::new(it, 0)));
+        sources
     }
 
     pub async fn data_cautions(&self) -> Vec<String> {

@@ -17,6 +17,7 @@ mod service_impl;
 mod submit;
 
 use std::future::ready;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -73,6 +74,11 @@ pub trait LocalHost: Send + Sync + 'static {
     /// Returns the known reasons for which this host would refuse a restart.
     fn forecast(&self) -> BoxFuture<'_, Forecast> {
         Box::pin(ready(Forecast::default()))
+    }
+
+    /// Returns the addresses from which this host connects to the database at `host:port`.
+    fn sources_towards(&self, _database: String) -> BoxFuture<'_, Vec<SocketAddr>> {
+        Box::pin(ready(Vec::new()))
     }
 
     /// Returns whether the database is known to run without a data directory.

@@ -117,6 +117,12 @@ async fn dispatch(
         wire::HOST_CHECK => handle(&body, |message| member_service.check_release(message)).await,
         wire::DATA_CAUTIONS => handle(&body, async |()| member_service.data_cautions().await).await,
         wire::FORECAST => handle(&body, async |()| member_service.forecast().await).await,
+        wire::SOURCES => {
+            handle(&body, |aliases| {
+                member_service.sources_towards(from, aliases)
+            })
+            .await
+        }
         wire::LOG => handle(&body, |lines| member_service.local_database_log(lines)).await,
         wire::COPIES => handle(&body, |()| member_service.local_copies()).await,
         wire::DELETE_COPY => handle(&body, |copy| member_service.delete_local_copy(copy)).await,

@@ -41,6 +41,9 @@ pub(crate) const HOST_CHECK: &str = "/peer/look";
 pub(crate) const DATA_CAUTIONS: &str = "/peer/data-cautions";
 /// Returns the known reasons for which the host would refuse a restart. Older daemons lack it.
 pub(crate) const FORECAST: &str = "/peer/forecast";
+/// Returns the addresses from which the receiver's host connects to the sender's database. Older
+/// daemons lack it.
+pub(crate) const SOURCES: &str = "/peer/sources";
 /// Returns the last lines of the receiver's database log.
 pub const LOG: &str = "/peer/log";
 /// Lists the receiver's data-directory copies.

@@ -3,6 +3,7 @@
 use aegis_updates_api::plans as api;
 use aegis_updates_api::plans::{CreatePlan, Edit, PlanWriteResponse, Revisions};
 use aegis_updates_api::timestamp::rfc3339;
+use aegis_updates_core::plans::balancer_waits;
 use aegis_updates_core::plans::origins::{archive_digest, with_archive_digest};
 use aegis_updates_core::plans::plan::Plan;
 use aegis_updates_core::plans::spec;
@@ -27,7 +28,11 @@ routes! {
 
 async fn edit(call: Call, body: api::EditPlan) -> Result<PlanWriteResponse, Problem> {
     let (id, expected_revision) = (call.plan()?, call.if_match()?);
-    let plan = call.read().await?.state.plan(id)?.clone();
+    let state = call.read().await?.state;
+    let (plan, requested) = (
+        state.plan(id)?.clone(),
+        body.deadlines.clone().unwrap_or_default(),
+    );
     let deadlines = match body.deadlines {
         Some(changes) => merge_deadlines(&plan.strategy.deadlines, changes)?,
         None => plan.strategy.deadlines.clone(),
@@ -38,6 +43,7 @@ async fn edit(call: Call, body: api::EditPlan) -> Result<PlanWriteResponse, Prob
     };
     let command = EditPlan {
         plan: id,
+        kept_waits: balancer_waits::kept(&requested, &deadlines, state.head.version),
         deadlines,
         source,
         // Omitted fields were filled in from the plan read above. Require that revision, so that
@@ -127,6 +133,7 @@ async fn resolve_other_file(
 async fn check_fetchable(call: &Call, plan: &Plan, release: &Release) -> Result<(), Problem> {
     check_url(&call.read().await?.state, &release.url)?;
     let spec = Spec {
+        kept_waits: plan.kept_waits.clone(),
         release: Some(release.clone()),
         drain_ms: None,
         nodes: plan.requested_nodes.clone(),

@@ -9,6 +9,7 @@ use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::limits::HARD_FORK_UNREACHABLE_AFTER;
 use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::base::version::Cluster;
+use aegis_updates_core::plans::balancer_waits;
 use aegis_updates_core::plans::data_policy::{DataPolicy, RehearsalReview};
 use aegis_updates_core::plans::plan::Plan;
 use aegis_updates_core::plans::spec as plans;
@@ -71,10 +72,8 @@ pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Pr
             .problem("`rehearse_only` requires an update or a restart, and cannot be combined with `skip_rehearsal`"));
     }
     let nodes = select_nodes(call, &body).await?;
-    let has_own_wait = body
-        .strategy
-        .as_ref()
-        .is_some_and(|strategy| strategy.get("unreachable_after").is_some());
+    let requested = body.strategy.clone().unwrap_or_default();
+    let has_own_wait = requested.get("unreachable_after").is_some();
     let mut strategy = match body.strategy {
         Some(strategy_json) => strategy(call, strategy_json).await?,
         None => Strategy::default(),
@@ -92,6 +91,11 @@ pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Pr
         strategy.unreachable_after = HARD_FORK_UNREACHABLE_AFTER;
     }
     let mut spec = Spec {
+        kept_waits: balancer_waits::kept(
+            &requested["deadlines"],
+            &strategy.deadlines,
+            state.head.version,
+        ),
         drain_ms: drain.map(|drain| drain.0),
         release,
         nodes,

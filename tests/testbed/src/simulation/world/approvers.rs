@@ -86,6 +86,7 @@ impl World {
                 sha256: release.sha256,
             }),
             revision: Some(plan.revision),
+            kept_waits: Default::default(),
         };
         self.submit_as("bob", Role::Admin, "change the digest", edit.into());
         let edited = Plan {

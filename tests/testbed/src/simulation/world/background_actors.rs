@@ -123,6 +123,7 @@ impl World {
                 ..strategy.clone()
             },
             data: Default::default(),
+            kept_waits: Default::default(),
         }))
     }
 

@@ -216,7 +216,7 @@ impl World {
                     .record_effect_traffic(id, &self.members, now, false);
                 Ok(EffectOutput::Nothing)
             }
-            Effect::WaitDrained { timeout } => {
+            Effect::WaitDrained { timeout, .. } => {
                 if self.random.percent(10) {
                     *ends_ms = now + timeout.0;
                     return Err(Failure::new(FailureKind::TimedOut, "connections are left"));

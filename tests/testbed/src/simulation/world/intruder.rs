@@ -82,6 +82,7 @@ impl World {
                 nodes: None,
                 strategy: self.config.strategy.clone(),
                 data: Default::default(),
+                kept_waits: Default::default(),
             })
         };
         self.submit("show a secret", command);

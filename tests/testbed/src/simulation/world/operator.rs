@@ -211,6 +211,7 @@ impl World {
             deadlines,
             source,
             revision: Some(plan.revision),
+            kept_waits: Default::default(),
         };
         self.submit(label, Command::EditPlan(edit));
     }
@@ -232,6 +233,7 @@ impl World {
                 ..self.config.strategy.clone()
             },
             data: self.data_flags(),
+            kept_waits: Default::default(),
         };
         let label = match spec.drain_ms {
             Some(_) => "create a drain",
@@ -280,6 +282,7 @@ impl World {
             nodes: None,
             strategy,
             data: self.data_flags(),
+            kept_waits: Default::default(),
         };
         self.submit(label, Command::CreatePlan(spec));
     }

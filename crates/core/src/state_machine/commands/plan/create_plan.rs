@@ -6,6 +6,7 @@
 
 use crate::base::limits::PENDING_PLANS_MAX;
 use crate::base::version::Cluster;
+use crate::plans::balancer_waits;
 use crate::plans::plan::{Plan, Status};
 pub use crate::plans::spec::Spec as CreatePlan;
 use crate::plans::spec::{DrainExpiry, Spec};
@@ -23,7 +24,10 @@ impl Apply for Spec {
     fn min_cluster_version(&self) -> Cluster {
         let window = self.strategy.window.as_ref();
         let for_window = window.map_or(Cluster::FIRST, Window::min_cluster_version);
-        self.data.min_cluster_version().max(for_window)
+        self.data
+            .min_cluster_version()
+            .max(for_window)
+            .max(balancer_waits::min_cluster_version(&self.kept_waits))
     }
 
     fn proposer(&self) -> Proposer<'_> {
@@ -41,6 +45,7 @@ impl Apply for Spec {
             strategy,
             drain_ms,
             data,
+            kept_waits,
         } = self;
         let strategy = strategy.clone().normalized();
         let kind = self.kind();
@@ -67,6 +72,7 @@ impl Apply for Spec {
         );
         // `data` is the policy for the data-loss checks. The default is not stored.
         state.plan_mut(id)?.data = Some(data.clone()).filter(|data| !data.is_default());
+        state.plan_mut(id)?.kept_waits.clone_from(kept_waits);
         // A drain expires on both replicated clocks: run time, which nearly stops without a quorum,
         // and wall time.
         if let Some(drain_ms) = drain_ms {

@@ -3,15 +3,19 @@
 //! New timeouts also apply to nodes that are in progress, through their intents (desired states). A
 //! new source restarts staging, the step in which hosts fetch and verify the release.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::base::address::redact_url;
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeName, PlanId};
 use crate::base::limits::EDITS_KEPT;
+use crate::base::version::Cluster;
 use crate::fleet::intent::Goal;
 use crate::fleet::node::Node;
 use crate::journal::fact::Fact;
+use crate::plans::balancer_waits::{self, BalancerWait};
 use crate::plans::deadlines::Deadlines;
 use crate::plans::edit::Edit;
 use crate::plans::origins::archive_digest;
@@ -35,6 +39,9 @@ pub struct EditPlan {
     /// If set, the edit is rejected unless the plan is still at this revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
+    /// The waits that the operator set to their default value. No host skips them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub kept_waits: BTreeSet<BalancerWait>,
 }
 
 /// The URL of a release and its expected digest.
@@ -45,6 +52,10 @@ pub struct Source {
 }
 
 impl Apply for EditPlan {
+    fn min_cluster_version(&self) -> Cluster {
+        balancer_waits::min_cluster_version(&self.kept_waits)
+    }
+
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Client
     }
@@ -56,6 +67,8 @@ impl Apply for EditPlan {
             return Err(wrong_status(id, &plan.status, "be edited"));
         }
         let mut changes = plan.strategy.deadlines.changes(deadlines);
+        let newly_kept = self.kept_waits.difference(&plan.kept_waits);
+        changes.extend(newly_kept.map(|wait| format!("{} is never skipped", wait.field())));
         let new_release = self.corrected_release(plan)?;
         if changes.is_empty() && new_release.is_none() {
             return Ok(Reply::Unchanged);
@@ -86,6 +99,7 @@ impl Apply for EditPlan {
         let (by, wall_ms) = (state.name_of(context.actor), state.head.clock.wall_ms);
         let plan = state.plan_mut(id)?;
         plan.strategy = strategy;
+        plan.kept_waits.extend(&self.kept_waits);
         // The editor becomes the creator. Otherwise an approver could put their own file into
         // another operator's plan and then approve it.
         if is_different_file {

@@ -203,6 +203,10 @@ pub(crate) fn add_rollback_plan(
         strategy,
     );
     state.plan_mut(id)?.rolls_back = Some(ended_plan.id);
+    state
+        .plan_mut(id)?
+        .kept_waits
+        .clone_from(&ended_plan.kept_waits);
     set_targets(state, id, targets)?;
     Ok((id, names))
 }

@@ -1,5 +1,7 @@
 //! Starts and ends the listener under traffic, with the kernel's real rules.
 
+mod waiting;
+
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::process::Command;
 use std::sync::Mutex;
@@ -61,6 +63,8 @@ fn standby_and_hold_store_writes_behind_a_firewall() {
                 bind: bind.parse().unwrap(),
                 peers: [address].into(),
                 refuses_clients: true,
+                clients_wait: true,
+                balancers: BTreeSet::new(),
             })
             .await;
         }
@@ -98,6 +102,8 @@ fn replay_continues_in_order_when_its_address_is_rate_limited() {
                 bind: database.ip(),
                 peers: [database.ip()].into(),
                 refuses_clients: true,
+                clients_wait: true,
+                balancers: BTreeSet::new(),
             };
             let node = Fixture::start(&settings).await;
             node.hold().await;
@@ -158,6 +164,7 @@ fn hold_fences_a_database_on_an_ipv6_address() {
 async fn hold_with_clients(address: IpAddr) {
     let mut settings = upload_server(CancellationToken::new()).await.0;
     settings.database.set_ip(address);
+    settings.clients_wait = false;
     let (node, database) = (Fixture::start(&settings).await, settings.database);
     let mut idle = TcpStream::connect(database).await.unwrap();
     idle.write_all(b"GET /health HTTP/1.1\r\n\r\n")
@@ -187,6 +194,8 @@ fn request_that_outlives_its_reset_is_reported_until_the_fence_ends() {
             bind: database.ip(),
             peers: BTreeSet::new(),
             refuses_clients: true,
+            clients_wait: true,
+            balancers: BTreeSet::new(),
         };
         let mut client = begin_upload(database).await;
         // Aegis keeps the socket open while it executes a statement.
@@ -224,8 +233,7 @@ fn expired_lease_ends_the_hold_and_the_standby() {
         let settings = upload_server(CancellationToken::new()).await.0;
         let node = Fixture::start(&settings).await;
         node.hold().await;
-        let lease = std::fs::File::open(node.directory.path().join("writes/lease")).unwrap();
-        lease.set_modified(std::time::UNIX_EPOCH).unwrap();
+        std::fs::remove_file(node.directory.path().join("writes/lease")).unwrap();
         until(|| !node.control.is_running()).await;
         shell(r#"test -z "$(nft list ruleset)""#);
     });
@@ -269,6 +277,8 @@ async fn upload_server(
         bind: socket.local_addr().unwrap().ip(),
         peers: [[127, 0, 0, 9].into()].into(),
         refuses_clients: true,
+        clients_wait: true,
+        balancers: BTreeSet::new(),
     };
     let server = axum::serve(socket, routes).with_graceful_shutdown(stop.cancelled_owned());
     (settings, tokio::spawn(server.into_future()))
@@ -391,6 +401,8 @@ async fn cycle_listener() {
         bind: database.ip(),
         peers: [Ipv4Addr::LOCALHOST.into()].into(),
         refuses_clients: true,
+        clients_wait: true,
+        balancers: BTreeSet::new(),
     };
     for _ in 0..CYCLES {
         let pause = async { sleep(Duration::from_millis(50)).await };

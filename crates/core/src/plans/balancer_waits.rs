@@ -1,0 +1,79 @@
+//! The waits that give a load balancer time to move clients. A host without a balancer skips those
+//! that the operator has not set, if its clients wait for the restart instead.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+use super::deadlines::{Deadlines, InFlight};
+use super::plan::Plan;
+use crate::base::duration::Millis;
+use crate::base::version::Cluster;
+
+/// A field of a plan's deadlines that concerns load balancers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum BalancerWait {
+    DrainGrace,
+    Drain,
+    ReadySettle,
+}
+
+impl BalancerWait {
+    pub const ALL: [Self; 3] = [Self::DrainGrace, Self::Drain, Self::ReadySettle];
+
+    pub const fn field(self) -> &'static str {
+        match self {
+            Self::DrainGrace => "drain_grace",
+            Self::Drain => "drain",
+            Self::ReadySettle => "ready_settle",
+        }
+    }
+
+    pub const fn duration(self, deadlines: &Deadlines) -> Millis {
+        match self {
+            Self::DrainGrace => deadlines.drain_grace,
+            Self::Drain => deadlines.drain,
+            Self::ReadySettle => deadlines.ready_settle,
+        }
+    }
+
+    pub fn is_default(self, deadlines: &Deadlines) -> bool {
+        self.duration(deadlines) == self.duration(&Deadlines::default())
+    }
+}
+
+/// Returns the waits that a request sets to their default value. The plan must record them, because
+/// the resulting `deadlines` do not show that.
+pub fn kept(request: &Value, deadlines: &Deadlines, version: Cluster) -> BTreeSet<BalancerWait> {
+    let is_kept = |wait: &BalancerWait| {
+        version >= Cluster::FIFTH
+            && request.get(wait.field()).is_some()
+            && wait.is_default(deadlines)
+    };
+    BalancerWait::ALL.into_iter().filter(is_kept).collect()
+}
+
+pub fn min_cluster_version(kept: &BTreeSet<BalancerWait>) -> Cluster {
+    if kept.is_empty() {
+        Cluster::FIRST
+    } else {
+        Cluster::FIFTH
+    }
+}
+
+/// Returns the waits that a host without a balancer may skip. A plan's hook may drive a balancer.
+pub fn optional(plan: &Plan, version: Cluster) -> BTreeSet<BalancerWait> {
+    let deadlines = &plan.strategy.deadlines;
+    let is_optional = |wait: &BalancerWait| {
+        version >= Cluster::FIFTH
+            && plan.strategy.hooks.is_empty()
+            && wait.is_default(deadlines)
+            && !plan.kept_waits.contains(wait)
+            && (*wait != BalancerWait::Drain || deadlines.in_flight == InFlight::Drain)
+    };
+    BalancerWait::ALL.into_iter().filter(is_optional).collect()
+}

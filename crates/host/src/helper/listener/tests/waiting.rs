@@ -1,0 +1,151 @@
+//! Clients wait while the listener is held (R17).
+
+use axum::body::Bytes;
+use axum::extract::DefaultBodyLimit;
+
+use super::*;
+
+/// The sizes of the bodies that the database has received.
+type Received = Arc<Mutex<Vec<usize>>>;
+
+/// Starts a database and a held listener. `adjust` gets the address of the test's connections.
+async fn held(
+    address: &str,
+    adjust: impl Fn(&mut Settings, IpAddr),
+) -> (Fixture, SocketAddr, Received) {
+    let (address, received): (IpAddr, _) = (address.parse().unwrap(), Received::default());
+    let record = async |State(received): State<Received>, body: Bytes| {
+        received.lock().unwrap().push(body.len())
+    };
+    let routes = Router::new()
+        .route("/", get(record).post(record))
+        .layer(DefaultBodyLimit::disable());
+    let port = start_database(address, routes.with_state(received.clone())).await;
+    let mut settings = Settings {
+        database: (address, port).into(),
+        bind: address,
+        peers: BTreeSet::new(),
+        refuses_clients: true,
+        clients_wait: true,
+        balancers: BTreeSet::new(),
+    };
+    adjust(&mut settings, address);
+    let node = Fixture::start(&settings).await;
+    node.hold().await;
+    (node, settings.database, received)
+}
+
+fn as_peer(settings: &mut Settings, address: IpAddr) {
+    settings.peers.insert(address);
+}
+
+/// Sends a request with a body of `size` bytes, and returns the response's status.
+async fn call(database: SocketAddr, request: &str, size: usize) -> io::Result<String> {
+    let mut stream = TcpStream::connect(database).await?;
+    let body = "x".repeat(size);
+    let text = format!("{request} HTTP/1.1\r\ncontent-length: {size}\r\n\r\n{body}");
+    stream.write_all(text.as_bytes()).await?;
+    let mut head = [0; 12];
+    stream.read_exact(&mut head).await?;
+    Ok(String::from_utf8_lossy(&head[9..]).into_owned())
+}
+
+#[test]
+#[ignore = "needs root and nft: cargo xtask test --real"]
+fn requests_are_delivered_after_the_release_unless_their_client_has_gone() {
+    isolate(async {
+        for (address, is_peer) in [
+            ("127.0.0.1", false),
+            ("127.0.0.1", true),
+            ("::1", false),
+            ("::1", true),
+        ] {
+            let (node, database, received) =
+                held(address, |it, own| it.peers.extend(is_peer.then_some(own))).await;
+            let patient = [("GET /", 0), ("POST /", 1), ("POST /", 3_000_000)];
+            let patient =
+                patient.map(|(request, size)| tokio::spawn(call(database, request, size)));
+            for size in [0, 2, 50_000, 1_000_000] {
+                let impatient = timeout(Duration::from_millis(200), call(database, "POST /", size));
+                assert!(impatient.await.is_err(), "{address} {is_peer} {size}");
+            }
+            if is_peer {
+                assert_eq!(call(database, "GET /health", 0).await.unwrap(), "200");
+            }
+            assert!(received.lock().unwrap().is_empty());
+            node.control.release().unwrap();
+            node.control.set_standby(false).unwrap();
+            for request in patient {
+                assert_eq!(request.await.unwrap().unwrap(), "200");
+            }
+            sleep(Duration::from_millis(200)).await;
+            received.lock().unwrap().sort_unstable();
+            assert_eq!(
+                *received.lock().unwrap(),
+                [0, 1, 3_000_000],
+                "{address} {is_peer}"
+            );
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs root and nft: cargo xtask test --real"]
+fn long_hold_refuses_its_clients_and_keeps_the_fence() {
+    isolate(async {
+        let (direct, shared) = (
+            held("127.0.0.1", |_, _| {}).await,
+            held("127.0.0.1", as_peer).await,
+        );
+        let (refused, unavailable) =
+            tokio::join!(call(direct.1, "POST /", 1), call(shared.1, "POST /", 1));
+        assert_eq!(
+            refused.unwrap_err().kind(),
+            io::ErrorKind::ConnectionRefused
+        );
+        assert_eq!(unavailable.unwrap(), "503");
+        for (node, _, received) in [direct, shared] {
+            assert!(node.control.fence().is_some() && received.lock().unwrap().is_empty());
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs root and nft: cargo xtask test --real"]
+fn balancer_is_refused_while_others_wait() {
+    isolate(async {
+        let (node, database, _) = held("127.0.0.1", |it, own| it.balancers.extend([own])).await;
+        assert!(call(database, "GET /health", 0).await.is_err());
+        let other = tokio::spawn(request(([127, 0, 0, 9], 0).into(), database, "/"));
+        sleep(Duration::from_millis(200)).await;
+        node.control.release().unwrap();
+        expect_ok(other.await.unwrap()).await;
+    });
+}
+
+#[test]
+#[ignore = "needs root and nft: cargo xtask test --real"]
+fn slow_request_directly_after_a_response_keeps_its_grace() {
+    isolate(async {
+        let compute = async || {
+            let began = Instant::now();
+            block_in_place(|| while began.elapsed() < Duration::from_secs(1) {});
+        };
+        let address = Ipv4Addr::LOCALHOST.into();
+        let port = start_database(address, Router::new().route("/", get(compute))).await;
+        let mut settings = upload_server(CancellationToken::new()).await.0;
+        settings.database.set_port(port);
+        let node = Fixture::start(&settings).await;
+        let mut client = TcpStream::connect(settings.database).await.unwrap();
+        client
+            .write_all(b"GET /health HTTP/1.1\r\n\r\n")
+            .await
+            .unwrap();
+        assert_ne!(client.read(&mut [0; 1024]).await.unwrap(), 0);
+        client
+            .write_all(b"GET / HTTP/1.1\r\nconnection: close\r\n\r\n")
+            .await
+            .unwrap();
+        tokio::join!(node.hold(), expect_ok(client));
+    });
+}

@@ -1,0 +1,178 @@
+//! Measures the addresses from which peers connect to this node's database.
+//!
+//! A peer's kernel chooses the source by its routes, so it can differ from the address that the peer
+//! listens on. The listener would take that peer for a client, and its writes would arrive out of
+//! order or not at all. Taking a client for a peer loses nothing, so every candidate is included.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use aegis_updates_core::base::ids::PlanId;
+use futures_util::future::join_all;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::timeout;
+
+use super::Protector;
+use super::peers::peer_arguments;
+use crate::helper::listener::Settings;
+use crate::process::launch::Launch;
+use crate::process::tcp::{self, StateFlags};
+use crate::storage::files::run_blocking;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
+const RESPONSE_MAX: u64 = 4096;
+
+/// What this daemon has measured during one plan.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Sources {
+    pub plan: Option<PlanId>,
+    addresses: BTreeSet<IpAddr>,
+    /// The listening addresses of the peers whose source is in `addresses`.
+    measured: BTreeSet<IpAddr>,
+    /// The other peers, except those that are down.
+    pub unmeasured: Vec<String>,
+}
+
+/// Returns this host's ends of connections to a peer's database. `launch` is that of the local
+/// database, which may know the peer by another address.
+pub async fn towards(database: &str, launch: Option<&Launch>) -> Vec<SocketAddr> {
+    let port = database.rsplit(':').next();
+    let mut names = peer_arguments(launch);
+    names.retain(|name| name.rsplit(':').next() == port);
+    names.push(database.to_owned());
+    let targets = join_all(names.iter().map(|name| resolve(name))).await;
+    let routed = targets.into_iter().flatten().filter_map(route_source);
+    let connected = timeout(CONNECT_TIMEOUT, leave_trace(database)).await;
+    routed
+        .map(|address| (address, 0).into())
+        .chain(connected.into_iter().flatten())
+        .collect()
+}
+
+/// Lets the database close a connection, which its kernel then lists for a minute. That shows the
+/// source after any address translation that keeps the port.
+async fn leave_trace(database: &str) -> io::Result<SocketAddr> {
+    let mut stream = TcpStream::connect(database).await?;
+    let source = stream.local_addr()?;
+    stream.write_all(b"GET /health HTTP/1.0\r\n\r\n").await?;
+    stream
+        .take(RESPONSE_MAX)
+        .read_to_end(&mut Vec::new())
+        .await?;
+    Ok(source)
+}
+
+/// Returns the source that the kernel would choose. Connecting a UDP socket sends nothing.
+fn route_source(target: SocketAddr) -> Option<IpAddr> {
+    let any: IpAddr = match target {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(target).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+pub fn is_local(address: IpAddr) -> bool {
+    UdpSocket::bind((address, 0)).is_ok()
+}
+
+/// A peer whose name does not resolve may have been removed, and must not block the others.
+pub(super) async fn resolve(name: &str) -> Vec<SocketAddr> {
+    lookup_host(name).await.into_iter().flatten().collect()
+}
+
+/// Returns the clients of the database's open and recently closed connections.
+async fn recent_clients(settings: &Settings) -> BTreeSet<SocketAddr> {
+    let states = StateFlags::ESTABLISHED | StateFlags::FIN_WAIT2 | StateFlags::TIME_WAIT;
+    let sockets = run_blocking(move || tcp::sockets(states)).await;
+    let sockets = sockets.into_iter().flatten();
+    sockets
+        .filter(|it| it.is_at(settings.bind, settings.database.port()))
+        .map(|it| it.remote())
+        .collect()
+}
+
+impl Protector {
+    pub(crate) fn peer_sources(&self) -> BTreeSet<IpAddr> {
+        self.memory.sources.borrow().addresses.clone()
+    }
+
+    /// Measures the peers with these `host:port` names, and adds the results to those of the plan.
+    /// `settings` has the addresses that they listen on.
+    pub(super) async fn measure_sources(&self, settings: &Settings, names: &BTreeSet<String>) {
+        let (plan, members) = (
+            self.link.active_plan().map(|plan| plan.id),
+            self.link.peers(),
+        );
+        let mut sources = self.memory.sources.borrow().clone();
+        if sources.plan != plan {
+            sources = Sources {
+                plan,
+                ..Sources::default()
+            };
+        }
+        let earlier = recent_clients(settings).await;
+        let reports = join_all(
+            members
+                .iter()
+                .map(|peer| self.link.sources_of(peer, settings.peers.clone())),
+        )
+        .await;
+        let clients = recent_clients(settings).await;
+        for (peer, report) in members.iter().zip(reports) {
+            if report.is_empty() {
+                continue;
+            }
+            sources
+                .measured
+                .extend(resolve(&peer.address).await.iter().map(SocketAddr::ip));
+            let translated = clients
+                .difference(&earlier)
+                .filter(|client| report.iter().any(|it| it.port() == client.port()));
+            sources.addresses.extend(
+                report
+                    .iter()
+                    .chain(translated)
+                    .map(|it| it.ip().to_canonical()),
+            );
+        }
+        // A peer may have no daemon that responds. It is measured if it runs on this host, or has
+        // connected from the address that it listens on.
+        let mut unknown = Vec::new();
+        for name in names {
+            let addresses: BTreeSet<_> = resolve(name).await.iter().map(SocketAddr::ip).collect();
+            for &address in &addresses {
+                if is_local(address) {
+                    let own = [
+                        settings.database,
+                        (address, settings.database.port()).into(),
+                    ];
+                    sources
+                        .addresses
+                        .extend(own.into_iter().filter_map(route_source));
+                    sources.measured.insert(address);
+                } else if sources.addresses.contains(&address)
+                    || clients.iter().any(|it| it.ip() == address)
+                {
+                    sources.measured.insert(address);
+                }
+            }
+            unknown.extend(
+                sources
+                    .measured
+                    .is_disjoint(&addresses)
+                    .then(|| name.clone()),
+            );
+        }
+        let running = join_all(unknown.into_iter().map(|name| async {
+            let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(&name)).await;
+            matches!(connected, Ok(Ok(_))).then_some(name)
+        }));
+        sources.unmeasured = running.await.into_iter().flatten().collect();
+        self.memory.sources.send_replace(sources);
+    }
+}
