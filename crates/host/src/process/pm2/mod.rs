@@ -16,6 +16,8 @@ use futures_util::future::BoxFuture;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use tokio::process::Command;
+use tokio::sync::watch;
+use tokio::time::Instant;
 
 use self::advice::DRAIN_FIRST;
 pub use self::advice::pm2_shell_command;
@@ -45,6 +47,8 @@ pub struct Pm2 {
     name: String,
     /// The `PM2_HOME` directory.
     home: PathBuf,
+    /// When `pm2 jlist` last worked.
+    listed_at: watch::Sender<Option<Instant>>,
 }
 
 /// One entry in the output of `pm2 jlist`.
@@ -101,7 +105,31 @@ fn relocated_settings(program: &Path, kill_timeout: &Value) -> Map<String, Value
 
 impl Pm2 {
     pub fn new(name: String, home: PathBuf) -> Self {
-        Self { name, home }
+        Self {
+            name,
+            home,
+            listed_at: watch::Sender::default(),
+        }
+    }
+
+    /// Returns the process list. A restart needs about ten of them while clients wait, so this asks
+    /// the daemon directly. It runs `pm2` now and then, to notice early if that no longer works.
+    async fn list(&self) -> Result<String, Error> {
+        let command = self.pm2_command(&["jlist"]).await?;
+        let has_worked = self
+            .listed_at
+            .borrow()
+            .is_some_and(|at| at.elapsed() < STATUS_CACHE_TTL);
+        let home = self.home.clone();
+        if has_worked
+            && let Some(daemon) = files::run_blocking(move || pm2_daemon(&home)).await
+            && let Ok(list) = rpc::list(&self.home, daemon.pid).await
+        {
+            return Ok(list);
+        }
+        let list = run(&self.name(), command).await?;
+        self.listed_at.send_replace(Some(Instant::now()));
+        Ok(list)
     }
 
     async fn run_pm2(&self, arguments: &[&str]) -> Result<String, Error> {
@@ -114,7 +142,7 @@ impl Pm2 {
         let Err(error) = self.run_pm2(&[verb, &self.name]).await else {
             return Ok(());
         };
-        let list = self.run_pm2(&["jlist"]).await.unwrap_or_default();
+        let list = self.list().await.unwrap_or_default();
         if self.has_accepted(verb, &list) {
             Ok(())
         } else {
@@ -311,7 +339,7 @@ impl ServiceBackend for Pm2 {
         &'a self,
         _install: &'a Install,
     ) -> BoxFuture<'a, Result<ServiceStatus, Error>> {
-        Box::pin(async move { self.parse_process_list(&self.run_pm2(&["jlist"]).await?) })
+        Box::pin(async move { self.parse_process_list(&self.list().await?) })
     }
 
     fn start(&self, state: ServiceState) -> BoxFuture<'_, Result<(), Error>> {
@@ -338,7 +366,7 @@ impl ServiceBackend for Pm2 {
         Box::pin(async move {
             let failed =
                 |why: &str| self.error(format!("failed to start {}: {why}", program.display()));
-            let entry = self.find_entry(&self.run_pm2(&["jlist"]).await?)?;
+            let entry = self.find_entry(&self.list().await?)?;
             let home = self.home.clone();
             let daemon = files::run_blocking(move || pm2_daemon(&home)).await;
             let daemon = daemon.ok_or_else(|| failed("PM2 has exited"))?;
@@ -346,7 +374,7 @@ impl ServiceBackend for Pm2 {
             let settings = relocated_settings(program, &entry.pm2_env.kill_timeout);
             let sent = rpc::restart(&self.home, daemon.pid, id, settings).await;
             sent.map_err(|error| failed(&error.to_string()))?;
-            let entry = self.find_entry(&self.run_pm2(&["jlist"]).await?)?;
+            let entry = self.find_entry(&self.list().await?)?;
             if entry.pm2_env.pm_exec_path.as_deref() == Some(program) {
                 Ok(true)
             } else {

@@ -1,8 +1,4 @@
-//! Sends the PM2 daemon the request behind `pm2 restart`, with changed settings.
-//!
-//! The command line changes an application's program only through `pm2 delete` and `pm2 start`. A
-//! crash between the two would lose the application, and the start would replace its environment.
-//! With this request, PM2 stores the settings and then stops and starts the process.
+//! Sends requests to the PM2 daemon's socket, as the `pm2` command does.
 
 use std::io;
 use std::path::Path;
@@ -17,9 +13,34 @@ use tokio::time::timeout;
 const RESPONSE_WAIT: Duration = Duration::from_secs(5);
 /// The first byte of an AMP message: protocol version 1, with two fields.
 const HEADER: u8 = 0x12;
+const RESPONSE_BYTES_MAX: u32 = 64 << 20;
+
+/// Returns what `pm2 jlist` prints.
+pub(super) async fn list(home: &Path, daemon_pid: u32) -> io::Result<String> {
+    let exchange = async {
+        let mut socket = send(home, daemon_pid, "getMonitorData", json!({})).await?;
+        let (header, length) = (socket.read_u8().await?, socket.read_u32().await?);
+        let mut field = Vec::new();
+        socket
+            .take(length.min(RESPONSE_BYTES_MAX).into())
+            .read_to_end(&mut field)
+            .await?;
+        let response: Value =
+            serde_json::from_slice(field.strip_prefix(b"j:").unwrap_or_default())?;
+        match &response["args"][0] {
+            list if header == HEADER && list.is_array() => Ok(list.to_string()),
+            _ => Err(io::ErrorKind::InvalidData.into()),
+        }
+    };
+    timeout(RESPONSE_WAIT, exchange).await?
+}
 
 /// Restarts application `id`. The caller must check the outcome in the process list, because PM2
 /// stores the settings but responds with an error if a restart is already pending.
+///
+/// The command line changes an application's program only through `pm2 delete` and `pm2 start`. A
+/// crash between the two would lose the application, and the start would replace its environment.
+/// With this request, PM2 stores the settings and then stops and starts the process.
 pub(super) async fn restart(
     home: &Path,
     daemon_pid: u32,
@@ -28,8 +49,19 @@ pub(super) async fn restart(
 ) -> io::Result<()> {
     let mut environment = settings.clone();
     environment.insert("current_conf".to_owned(), settings.into());
-    let arguments = json!([{"id": id, "env": environment}]);
-    let call = json!({"type": "call", "method": "restartProcessId", "args": arguments});
+    let argument = json!({"id": id, "env": environment});
+    let mut socket = send(home, daemon_pid, "restartProcessId", argument).await?;
+    let _ = timeout(RESPONSE_WAIT, socket.read_u8()).await;
+    Ok(())
+}
+
+async fn send(
+    home: &Path,
+    daemon_pid: u32,
+    method: &str,
+    argument: Value,
+) -> io::Result<UnixStream> {
+    let call = json!({"type": "call", "method": method, "args": [argument]});
     let mut message = vec![HEADER];
     for field in [format!("j:{call}"), "s:aegis-updates:0".to_owned()] {
         let length = u32::try_from(field.len()).map_err(io::Error::other)?;
@@ -42,6 +74,5 @@ pub(super) async fn restart(
         return Err(io::Error::other("rpc.sock belongs to another process"));
     }
     socket.write_all(&message).await?;
-    let _ = timeout(RESPONSE_WAIT, socket.read_u8()).await;
-    Ok(())
+    Ok(socket)
 }
