@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::binary::DigestCache;
 use crate::binary::install::attributes;
 use crate::binary::install::copy::copy_contents;
+use crate::helper::tools::describe_failure;
 use crate::storage::files;
 use crate::system::session::{Owner, as_user};
 
@@ -33,6 +34,8 @@ pub struct Replacement {
 pub(crate) enum Error {
     #[error("it belongs to a package, which you can upgrade instead")]
     Packaged,
+    #[error("failed to check whether a package owns it: {0}")]
+    PackageQuery(io::Error),
     #[error("its path leads through a symbolic link")]
     Link,
     #[error("another process has locked its directory")]
@@ -48,9 +51,7 @@ pub(crate) enum Error {
 impl Replacement {
     /// Replaces the file atomically, with the rights of its directory's owner. Blocking.
     pub(crate) fn apply(&self) -> Result<(), Error> {
-        if is_packaged(&self.path) {
-            return Err(Error::Packaged);
-        }
+        check_unpackaged(&self.path)?;
         let (source, parent) = (open(&self.source)?, files::parent(&self.path));
         let directory = File::open(parent.join("."))?;
         // This path still leads to the directory if another user renames a parent.
@@ -116,21 +117,60 @@ fn open(path: &Path) -> io::Result<File> {
     Ok(rustix::fs::open(path, flags, Mode::empty())?.into())
 }
 
-fn is_packaged(path: &Path) -> bool {
+fn check_unpackaged(path: &Path) -> Result<(), Error> {
     // A package can list `/bin/x` for a file in `/usr/bin`.
     let unmerged = path.strip_prefix("/usr").map(|it| Path::new("/").join(it));
     let queries = [("dpkg-query", "-S"), ("rpm", "-qf"), ("pacman", "-Qo")];
-    unmerged.as_deref().into_iter().chain([path]).any(|path| {
-        queries.iter().any(|(program, flag)| {
-            let output = Command::new(program).arg(flag).arg(path).output();
-            output.is_ok_and(|output| output.status.success())
-        })
-    })
+    for path in unmerged.as_deref().into_iter().chain([path]) {
+        for (program, flag) in queries {
+            if finds_package(Command::new(program).arg(flag).arg(path))
+                .map_err(Error::PackageQuery)?
+            {
+                return Err(Error::Packaged);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Runs a package manager's query. One that is not installed owns no file.
+fn finds_package(query: &mut Command) -> io::Result<bool> {
+    // With an inaccessible directory in `PATH`, a missing program would be a permission error.
+    query.env("PATH", "/usr/bin:/bin").env("LC_ALL", "C");
+    let output = match query.output() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        output => output?,
+    };
+    let program = query.get_program().to_string_lossy();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    match output.status.code() {
+        Some(0) => Ok(true),
+        // rpm also exits with 1 if its database is unreadable.
+        Some(1) if !stderr.contains("error: cannot open") => Ok(false),
+        _ => Err(io::Error::other(describe_failure(&program, &output))),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn failed_package_query_is_an_error() {
+        assert!(!finds_package(&mut Command::new("no-such-package-manager")).unwrap());
+        // The exit codes and messages are those of dpkg 1.21, rpm 4.18 and pacman 6.0.
+        for (script, expected) in [
+            ("exit 0", Some(true)),
+            ("echo error: No package owns /x >&2; exit 1", Some(false)),
+            ("echo error: cannot open Packages index >&2; exit 1", None),
+            ("exit 2", None),
+            ("exit 255", None),
+            ("kill -9 $$", None),
+        ] {
+            let found = finds_package(Command::new("sh").args(["-c", script]));
+            assert_eq!(found.ok(), expected, "{script}");
+        }
+    }
 
     #[test]
     fn file_is_replaced_only_as_decided() {
