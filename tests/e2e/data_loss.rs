@@ -286,7 +286,8 @@ async fn rollback_detects_a_change_that_keeps_the_count() {
     );
     assert_eq!(read_documents(&cluster), [DOCUMENTS; 3]);
     // The discarded data is kept as the next copy, which an operator can bring back or delete.
-    let newer = store_paths(&cluster.hosts[1].database_dir())[0].join("c-2/documents/items");
+    let newer =
+        store_paths(&cluster.hosts[1].database_dir()).unwrap()[0].join("c-2/documents/items");
     assert_eq!(fs::read_to_string(&newer).unwrap(), edited);
     let run = async |words: &[&str]| run_cli(&cluster, "n1", &[&["--yes"], words].concat()).await;
     assert_output(

@@ -136,7 +136,7 @@ async fn rollback_fails_if_its_copy_is_deleted_meanwhile() {
             start_lock.exists().then_some(())
         })
         .await;
-        std::fs::remove_dir_all(&store_paths(&host.database_dir())[0]).unwrap();
+        std::fs::remove_dir_all(&store_paths(&host.database_dir()).unwrap()[0]).unwrap();
     };
     let rollback = run_cli(&cluster, "n1", &["--yes", "rollback"]);
     let (refused, ()) = tokio::join!(rollback, delete_during_stop);

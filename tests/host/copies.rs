@@ -74,7 +74,7 @@ impl Fixture {
         self.store()
             .save(&self.data(), &id(name), label, || true)
             .unwrap();
-        store_paths(&self.path("data")).remove(0)
+        store_paths(&self.path("data")).unwrap().remove(0)
     }
 
     fn copy_ids(&self, data_dir: &str) -> Vec<CopyId> {
@@ -194,7 +194,7 @@ fn saved_copy_is_never_replaced_and_is_out_of_the_users_reach() {
     store.save(&data, &id("c-1"), label, || true).unwrap();
     fixture.write("data/keys", "damaged");
     store.save(&data, &id("c-1"), label, || true).unwrap();
-    let saved = &store_paths(data.path())[0].join("c-1/keys");
+    let saved = &store_paths(data.path()).unwrap()[0].join("c-1/keys");
     assert_eq!(fs::read_to_string(saved).unwrap(), "old");
     assert_eq!(data.open_file(saved).is_err(), is_root());
     assert_eq!(store.list().unwrap()[0].bytes, 6);

@@ -52,6 +52,7 @@ async fn measure() {
         let arguments = [&preview[..], &PREVIEW_FLAGS].concat();
         let copied_bytes = || {
             store_paths(&host.database_dir())
+                .unwrap()
                 .iter()
                 .map(|it| disk_usage(it))
                 .sum::<u64>()

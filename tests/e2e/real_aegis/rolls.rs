@@ -153,7 +153,7 @@ async fn roll_and_rollback_lose_nothing_if_daemons_are_killed() {
     leaks::assert_none(&aegis.cluster, &rolled_back).await;
     // No temporary copy of the data is left behind.
     for host in &aegis.cluster.hosts {
-        for copy in fs::read_dir(&store_paths(&host.database_dir())[0]).unwrap() {
+        for copy in fs::read_dir(&store_paths(&host.database_dir()).unwrap()[0]).unwrap() {
             let name = copy.unwrap().file_name().into_string().unwrap();
             assert!(
                 name != "scratch" && !name.starts_with("converted-"),

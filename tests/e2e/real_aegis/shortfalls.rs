@@ -197,7 +197,7 @@ async fn assert_renamed_table_is_reported(node: &Node, plan: &Output, version: &
     assert!(loss.contains(lost), "{loss}");
     let copies = node.run_json("node copies n1").await;
     let id = copies["copies"][0]["id"].as_str().expect("no copy is kept");
-    let tables = store_paths(&node.path("data"))[0]
+    let tables = store_paths(&node.path("data")).unwrap()[0]
         .join(id)
         .join("databases/default.json");
     assert!(fs::read_to_string(tables).unwrap().contains(CUSTOMER));

@@ -64,12 +64,12 @@ struct Identity {
 }
 
 /// Returns every existing store of a data directory, including those that are set aside.
-pub fn store_paths(data_dir: &Path) -> Vec<PathBuf> {
+pub fn store_paths(data_dir: &Path) -> Result<Vec<PathBuf>, Error> {
     let handle = open_directory(data_dir).ok();
     let placement = Placement::new(data_dir, handle.as_ref());
-    let found = placement.find().unwrap_or_default();
+    let found = placement.find()?;
     let usable = found.usable.into_iter().map(|it| it.path);
-    usable.chain(found.exposed).chain(found.orphaned).collect()
+    Ok(usable.chain(found.exposed).chain(found.orphaned).collect())
 }
 
 impl Identity {

@@ -25,7 +25,7 @@ pub struct Departure {
     data_dir: PathBuf,
     binary: PathBuf,
     steps: Vec<Step>,
-    copies: Vec<PathBuf>,
+    copies: Result<Vec<PathBuf>, files::Error>,
 }
 
 /// Removes the data directory, the control socket, staged releases and the ownership marker (the
@@ -76,7 +76,7 @@ pub async fn leave(config: &Config) -> Result<Departure, String> {
         data_dir: dirs.data_dir,
         binary: binary_path.into(),
         steps,
-        copies: data.iter().flat_map(|it| copies::store_paths(it)).collect(),
+        copies: data.as_deref().map_or(Ok(Vec::new()), copies::store_paths),
     })
 }
 
@@ -99,7 +99,14 @@ impl fmt::Display for Departure {
             f,
             "Removed {data_dir} and the ownership marker next to {binary}. The database was not stopped."
         )?;
-        for path in self.copies.iter().map(|path| path.display()) {
+        if let Err(error) = &self.copies {
+            let cause = &error.source;
+            write!(
+                f,
+                "\nAny data copies were kept, but could not be listed ({error}: {cause})."
+            )?;
+        }
+        for path in self.copies.iter().flatten().map(|path| path.display()) {
             write!(
                 f,
                 "\nKept the data copies in {path}. They can hold records that the database no longer has."
@@ -110,5 +117,23 @@ impl fmt::Display for Departure {
         }
         let mut steps = (1..).zip(&self.steps);
         steps.try_for_each(|(number, step)| write!(f, "\n{number}. {step}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn departure_reports_that_copies_could_not_be_listed() {
+        let not_a_directory = tempfile::NamedTempFile::new().unwrap();
+        let departure = Departure {
+            data_dir: PathBuf::new(),
+            binary: PathBuf::new(),
+            steps: Vec::new(),
+            copies: copies::store_paths(not_a_directory.path()),
+        };
+        let text = departure.to_string();
+        assert!(text.contains("not be listed (failed to list /"), "{text}");
     }
 }

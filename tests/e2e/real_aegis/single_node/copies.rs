@@ -26,7 +26,7 @@ async fn operators_files_survive_a_conversion_and_a_restore_names_them() {
     // Earlier releases kept the store here.
     let inside = node.path("data/.aegis-updates-copies");
     assert!(!inside.exists());
-    fs::rename(&store_paths(&node.path("data"))[0], &inside).unwrap();
+    fs::rename(&store_paths(&node.path("data")).unwrap()[0], &inside).unwrap();
     node.start_daemon("").await;
     wait_until(WAIT_TIMEOUT, "the store moves", async || !inside.exists()).await;
 
@@ -57,7 +57,7 @@ async fn node_serves_if_its_store_changes_owner_during_the_restart() {
     );
     let rolled = node.roll("good", &with_hook(&release, &hook), "").await;
     assert_output(&rolled, 0, &["copy c-1 was deleted, or set aside"]);
-    let store = store_paths(&node.path("data")).remove(0);
+    let store = store_paths(&node.path("data")).unwrap().remove(0);
     assert_output(&node.run_plan("rollback").await, 0, &[CONVERTED]);
     assert_eq!(node.client.read(Model::Documents).await, (0..20).collect());
     assert!(store.join("c-1").exists());
