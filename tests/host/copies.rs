@@ -232,6 +232,19 @@ fn store_that_the_user_owns_is_set_aside() {
 }
 
 #[test]
+fn missing_copy_names_the_store_that_is_set_aside() {
+    let fixture = Fixture::new();
+    let store = fixture.save("c-1");
+    fs::set_permissions(&store, Permissions::from_mode(0o777)).unwrap();
+    let note = StoreNote::Exposed(store).to_string();
+    for (name, is_set_aside) in [("c-1", true), ("c-2", false)] {
+        let error = fixture.store().files_of(&id(name)).map(drop).unwrap_err();
+        assert!(error.is_not_found());
+        assert_eq!(error.source.to_string() == note, is_set_aside, "{name}");
+    }
+}
+
+#[test]
 fn store_is_outside_the_parent_of_the_data_and_only_exists_with_a_copy() {
     let fixture = Fixture::new();
     fixture.write("aegis/nodes/9090/keys", "old");

@@ -321,7 +321,16 @@ impl Store {
     }
 
     fn not_found(&self, id: &CopyId) -> Error {
-        io_context("find copy", Path::new(id.as_str()))(io::ErrorKind::NotFound.into())
+        let mut exposed = self.found.exposed.iter();
+        // A store that this user cannot enter may have the copy too.
+        let store = exposed.find(|it| {
+            let entry = fs::symlink_metadata(it.join(id.as_str()));
+            !entry.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+        });
+        io_context("find copy", Path::new(id.as_str()))(match store {
+            Some(path) => io::Error::new(io::ErrorKind::NotFound, StoreNote::Exposed(path.clone())),
+            None => io::ErrorKind::NotFound.into(),
+        })
     }
 
     /// Replaces the handle's path in an error with the one that an operator knows.
