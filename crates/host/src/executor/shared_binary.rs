@@ -208,7 +208,8 @@ impl Executor {
             return Ok(None);
         };
         if state.stored.is_none() {
-            state.own.history = self.load_history(file).await?;
+            let path = self.ledger.sibling(HISTORY_FILE);
+            state.own.history = load_history(path, file, self.link.version_of(file)).await?;
             state.stored = Some(History::default());
         }
         let mut own = state.own.clone();
@@ -259,24 +260,6 @@ impl Executor {
         state.stored = Some(own.history.clone());
         state.own = own;
         Ok(Some(survey))
-    }
-
-    async fn load_history(&self, file: Digest) -> Result<History, Unknown> {
-        let path = self.ledger.sibling(HISTORY_FILE);
-        match run_blocking(move || json_file::read(&path)).await {
-            Ok(Some(history)) => return Ok(history),
-            // It may record a newer database. Without this report, no daemon changes the file.
-            Err(error) => return Err(io_failure(error)),
-            Ok(None) => {}
-        }
-        // Release 0.3.0 kept no history, and left the file on the binary that its first plan replaced.
-        let mut history = History::default();
-        let version = self.link.version_of(file);
-        history.followed = version.map(|version| Binary {
-            version,
-            digest: file,
-        });
-        Ok(history)
     }
 
     /// Whether the file holds a binary that no plan installed, and that this node would not start.
@@ -365,5 +348,48 @@ impl Executor {
             target,
         });
         self.run_job(job).await.map_err(Cause::NotReplaced)
+    }
+}
+
+/// Reads the history, or starts one for a shared file with this digest and version.
+async fn load_history(
+    path: PathBuf,
+    file: Digest,
+    version: Option<String>,
+) -> Result<History, Unknown> {
+    match run_blocking(move || json_file::read(&path)).await {
+        Ok(Some(history)) => return Ok(history),
+        // It may record a newer database. Without this report, no daemon changes the file.
+        Err(error) => return Err(io_failure(error)),
+        Ok(None) => {}
+    }
+    // Release 0.3.0 kept no history, and left the file on the binary that its first plan replaced.
+    let mut history = History::default();
+    history.followed = version.map(|version| Binary {
+        version,
+        digest: file,
+    });
+    Ok(history)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn history_starts_over_only_if_its_file_is_missing() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(HISTORY_FILE);
+        let load = || load_history(path.clone(), Digest::of(b"db"), Some("1.0.0".to_owned()));
+        assert_eq!(load().await.unwrap().followed.unwrap().version, "1.0.0");
+        json_file::write(&path, &History::default()).unwrap();
+        assert_eq!(load().await.unwrap(), History::default());
+        fs::write(&path, "{").unwrap();
+        assert!(load().await.is_err());
+        fs::remove_file(&path).unwrap();
+        fs::create_dir(&path).unwrap();
+        assert!(load().await.is_err());
     }
 }
