@@ -59,7 +59,7 @@ impl<'a> Clients<'a> {
             let pause_ms = if is_early { PAUSE_MS } else { 0 };
             let mut is_waiting = is_early && !self.connections(StateFlags::SYN_RECV)?.is_empty();
             for socket in self.connections(StateFlags::ESTABLISHED | StateFlags::CLOSE_WAIT)? {
-                let is_drained = self.is_drained(&socket);
+                let is_drained = self.settings.balancers.contains(&socket.remote().ip());
                 let is_busy = !is_drained
                     && socket.traffic().is_some_and(Traffic::is_ambiguous)
                     && self.is_server_busy(&socket);
@@ -114,12 +114,6 @@ impl<'a> Clients<'a> {
             }
         }
         owner.is_err() && self.has_cut_request
-    }
-
-    /// Whether the connection is a balancer's, or most likely the daemon's own on a host behind one.
-    fn is_drained(&self, socket: &Socket) -> bool {
-        let (balancers, client) = (&self.settings.balancers, socket.remote().ip());
-        balancers.contains(&client) || !balancers.is_empty() && client == socket.local().ip()
     }
 
     fn is_server_busy(&mut self, socket: &Socket) -> bool {
