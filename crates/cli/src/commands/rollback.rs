@@ -10,7 +10,7 @@ use std::time::Duration;
 use aegis_updates_api::client::Error;
 use aegis_updates_api::plan::PlanStatus;
 use aegis_updates_api::plans::{
-    CreatePlan, Execute, PlanRef, PlanResponse, PlanWriteResponse, Restorable, RollBack,
+    CreatePlan, Execute, PlanRef, PlanResponse, PlanWriteResponse, Preview, Restorable, RollBack,
 };
 use aegis_updates_api::summary::{NewestUpdate, NodeState, Summary, Verdict};
 use aegis_updates_core::base::duration::format_duration;
@@ -116,8 +116,17 @@ pub(crate) async fn rollback(
             {
                 note!("warning: {warning}");
             }
-            if let Some(warning) = handover_warning(session, update).await {
-                note!("warning: {warning}");
+            if let Some(preview) = preview_restart(session, update).await {
+                if let Some(warning) = preview
+                    .cautions
+                    .iter()
+                    .find(|it| it.contains(ANNOUNCEMENT_MARKER))
+                {
+                    note!("warning: {warning}");
+                }
+                for line in super::forecast::describe_clients(&preview).lines() {
+                    note!("{line}");
+                }
             }
             confirm::yes_no(session, &question)?;
             update.plan.to_string()
@@ -340,8 +349,8 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
     with_warnings(question, &cautions)
 }
 
-/// Returns the warning that writes move, from the preview of a restart of the same nodes.
-async fn handover_warning(session: &Session, update: &NewestUpdate) -> Option<String> {
+/// Previews a restart of the same nodes, which shows whether writes move and clients wait.
+async fn preview_restart(session: &Session, update: &NewestUpdate) -> Option<Preview> {
     /// A slow host must not delay a rollback.
     const PREVIEW_TIMEOUT: Duration = Duration::from_secs(2);
     let id = update.plan.to_string();
@@ -352,8 +361,7 @@ async fn handover_warning(session: &Session, update: &NewestUpdate) -> Option<St
         ..CreatePlan::new(Kind::Restart)
     };
     let preview = timeout(PREVIEW_TIMEOUT, session.client.preview_plan(&body)).await;
-    let mut cautions = preview.ok()?.ok()?.cautions.into_iter();
-    cautions.find(|it| it.contains(ANNOUNCEMENT_MARKER))
+    preview.ok()?.ok()
 }
 
 /// Explains why an unreachable host would stall the rollback, and how to proceed without it.
