@@ -82,7 +82,7 @@ pub struct Plan {
     /// The losses that an operator accepted when rolling the plan back while it was active.
     pub rollback_data_policy: Option<DataPolicy>,
     /// The waits that the operator set to their default value. No host skips them.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub kept_waits: Vec<BalancerWait>,
     /// Whether the plan has passed its point of no return. Null if the plan is reversible.
     pub point_of_no_return: Option<NoReturn>,
