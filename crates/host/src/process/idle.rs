@@ -40,14 +40,16 @@ pub(crate) fn running_requests(
         .collect())
 }
 
-/// Whether a thread is running or waiting for the disk, as it is while it handles a request.
+/// Whether another thread is running or waiting for the disk, as it is while it handles a request.
 pub(crate) fn is_computing(pid: u32) -> bool {
     let threads = procfs::process::Process::new(pid.cast_signed()).and_then(|it| it.tasks());
     let mut threads = threads.into_iter().flatten().flatten();
+    let caller = rustix::thread::gettid().as_raw_nonzero().get();
     threads.any(|thread| {
-        thread
-            .stat()
-            .is_ok_and(|stat| matches!(stat.state, 'R' | 'D'))
+        thread.tid != caller
+            && thread
+                .stat()
+                .is_ok_and(|stat| matches!(stat.state, 'R' | 'D'))
     })
 }
 
