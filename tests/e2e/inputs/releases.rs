@@ -82,7 +82,7 @@ server.serve_forever()
 END
             trap "kill $!" EXIT; within 10 test -s port; slow=http://127.0.0.1:$(cat port); au cluster set --url-allow $WEB/,$slow/
             sha256sum z/database | sed s,z/,, > z/SHA256SUMS; preview 1.1.0 --url $slow/z/database > seen || true
-            says 'selected by the given URL' cat seen; fails grep cannot seen"#,
+            says 'selected by the given URL' cat seen; sed -i '/^Direct clients/d' seen; fails grep cannot seen"#,
         ),
         (
             "unrestricted origins",
