@@ -227,6 +227,26 @@ async fn stop_is_idempotent_and_keeps_database_down() {
 }
 
 #[tokio::test]
+async fn only_an_overdue_stop_is_forgotten() {
+    let host = TestHost::new(&Recipe::faulty("1.0.0", "ignore-term"));
+    let running = host.start().await;
+    let manager = &host.manager;
+    manager.stop(Duration::ZERO, false).await.unwrap_err();
+    assert!(manager.is_stopping().await);
+    manager.forget_overdue_stop().await.unwrap();
+    assert!(!manager.is_stopping().await);
+
+    let (stopped, ()) = tokio::join!(manager.stop(4 * NODE_TIMEOUT, false), async {
+        host.wait_status("the signal is sent again", |status| status.stopping)
+            .await;
+        manager.forget_overdue_stop().await.unwrap();
+        assert!(manager.is_stopping().await);
+        kill(running.identity.pid);
+    });
+    stopped.unwrap();
+}
+
+#[tokio::test]
 async fn stop_timeout_kills_only_if_configured() {
     let mut host = TestHost::new(&Recipe::faulty("1.0.0", "ignore-term"));
     let running = host.start().await;

@@ -297,17 +297,19 @@ async fn wrong_probe_port_does_not_drain_database() {
     .await;
 }
 
-/// The driver's own limit of 10 s must not include the wait for the database.
-#[tokio::test]
+/// The driver's own limit of 90 s must allow for a slow process manager, and must not include the
+/// wait for the database.
+#[tokio::test(start_paused = true)]
 async fn slow_probe_of_a_hung_database_is_not_discarded() {
     let model = ModelHost::new();
     model.inner().passes_health_check = false;
-    model.inner().hangs_after = Some(Duration::from_millis(8_500));
+    model.inner().hangs_after = Some(Duration::from_secs(89));
     let (_stop, stopped) = watch::channel(false);
     tokio::spawn({
         let model = model.clone();
         async move { model.drive(stopped).await }
     });
+    sleep(Duration::from_secs(90)).await;
     wait_until(2 * NODE_TIMEOUT, "the node leaves rotation", async || {
         model.switch.current().state == State::Drained
     })

@@ -190,6 +190,29 @@ async fn failed_restart_does_not_reopen_a_rollback() {
     assert!(!output.contains("rollback p-1"), "{output}");
 }
 
+#[tokio::test]
+#[ignore = "needs real databases: `cargo xtask suites profiles`"]
+async fn refused_stop_is_repeated_by_the_next_plan() {
+    let Some(lab) = isolate("valkey_faults::refused_stop_is_repeated_by_the_next_plan").await
+    else {
+        return;
+    };
+    start(&lab, "").await;
+    fill().await;
+    // Valkey keeps running if it cannot replace its snapshot.
+    call(1, "SAVE").await.unwrap();
+    let snapshot = lab.path(1, "data/dump.rdb");
+    std::fs::remove_file(&snapshot).unwrap();
+    std::fs::create_dir(&snapshot).unwrap();
+    let source = source_flags(&lab.publish(SERVER, NEW));
+    let roll = format!("roll {NEW} {source} --nodes n2");
+    assert_ne!(lab.run(&roll, "--stop-timeout 2s").await.exit_code, 0);
+    std::fs::remove_dir(&snapshot).unwrap();
+    call(1, "SAVE").await.unwrap();
+    lab.assert_succeeds(&roll).await;
+    wait_for_line(1, "INFO", &format!("valkey_version:{NEW}")).await;
+}
+
 async fn start(lab: &Lab, settings: &str) {
     valkey::install(lab, 0);
     for node in NODES {

@@ -32,6 +32,7 @@ use crate::agent::cluster_link::{ClusterLink, ProposalError};
 use crate::agent::effects::HostEffects;
 use crate::agent::monitors;
 use crate::availability::readiness::{ReadinessSwitch, State};
+use crate::process::INSPECTION_MAX;
 use crate::storage::files;
 use crate::system::boot_clock;
 use crate::system::boot_clock::BootClock;
@@ -47,7 +48,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const DRAIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 /// Keeps a hung probe from blocking the next one. The wait for the database's response is extra, so
 /// that a database that hangs still yields a result.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(INSPECTION_MAX.0);
 /// How long a drain permit's request waits for the service to be prepared. It is half of the lease.
 const PREPARE_WAIT: Duration = Duration::from_secs(2);
 /// How long an update's result waits for the shared binary, which an operator may start as soon as

@@ -14,15 +14,13 @@ use crate::availability::readiness::{ReadinessSwitch, State};
 use crate::binary::free_space;
 use crate::binary::install::start_lock;
 use crate::process::systemd::shell_quote;
-use crate::process::{Error, ProcessIdentity, RunningProcess, proc};
+use crate::process::{Error, INSPECTION_MAX, ProcessIdentity, RunningProcess, proc};
 use crate::protection::Protector;
 use crate::storage::files::run_blocking;
 use crate::system::boot_clock;
 
 /// The health detail for a database that is down because its binary has no execute permission.
 const LOCKED_DETAIL: &str = "the binary is locked until a plan starts the database";
-/// The driver abandons a slower probe, so a longer inspection means that the host was suspended.
-const INSPECTION_MAX: Millis = Millis::seconds(10);
 
 impl Executor {
     /// Runs one health probe. `drained`, which is whether the node is out of rotation, is copied
@@ -56,6 +54,7 @@ impl Executor {
         let is_unknown = unknown_reason.is_some();
         let waited_ms = (boot_clock::now_ms() - asked_ms).min(response_timeout.0);
         let is_confirmed = identity.map_or(!has_response, ProcessIdentity::is_running);
+        // The driver abandons a slower probe, so a longer inspection means that the host was suspended.
         let inspected_ms = if is_confirmed {
             (asked_ms - at_ms).min(INSPECTION_MAX.0)
         } else {

@@ -13,6 +13,8 @@ use crate::binary::install::start_lock;
 use crate::process::{Error, ProcessIdentity, RunningProcess, proc};
 use crate::storage::files::run_blocking;
 
+const HEALTH_TIMEOUT: Millis = Millis::seconds(2);
+
 impl Executor {
     /// Stops the database. The process manager must not restart it if `stays_down` is set or its
     /// data must be restored first.
@@ -24,6 +26,7 @@ impl Executor {
         fail_point("stop.before");
         let stays_down = self.hold_start().await? || stays_down;
         self.prepare_service(stays_down).await?;
+        self.forget_refused_stop().await;
         self.crashes.begin_restart();
         self.release_restart_guard().await;
         let stopped = self
@@ -41,6 +44,21 @@ impl Executor {
         }
         fail_point("stop.after");
         Ok(EffectOutput::Nothing)
+    }
+
+    /// Allows another signal if the database is healthy after an earlier stop has timed out. Valkey
+    /// abandons a stop if it cannot save. An unhealthy database may still be saving.
+    async fn forget_refused_stop(&self) {
+        if !self.process.is_stopping().await {
+            return;
+        }
+        let peers = self.link.peers();
+        let probe = Box::pin(self.adapter.probe(&peers, HEALTH_TIMEOUT)).await;
+        if probe.health.healthy
+            && let Err(error) = self.process.forget_overdue_stop().await
+        {
+            tracing::warn!(%error, "failed to clear the earlier stop request");
+        }
     }
 
     /// Names the connections that keep a database alive after it has closed its port.

@@ -21,7 +21,7 @@ pub enum Error {
         source: io::Error,
     },
     #[error(
-        "the database is still running {timeout:?} after it was asked to stop; it was not killed and is still shutting down"
+        "the database is still running {timeout:?} after it was asked to stop; it was not killed. See its log for the cause"
     )]
     StillStopping { timeout: Duration },
     #[error("refused to start the database: {why}")]

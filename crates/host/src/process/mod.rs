@@ -56,6 +56,7 @@ pub use systemd::Systemd;
 
 pub use self::change::{ChangeError, ServiceChange, ServiceNeeds};
 pub use self::external::ExternalManager;
+pub(crate) use self::external::INSPECTION_MAX;
 pub(crate) use self::idle::{is_computing, recent_senders, running_requests};
 pub use self::stop::{StopMethod, StopSignal};
 use crate::binary::{DigestCache, KnownDigest};
@@ -76,6 +77,12 @@ pub trait ProcessManager: Send + Sync + 'static {
     /// The built-in supervisor leaves the database stopped until `start`. An external manager
     /// immediately starts the binary that is now installed, unless `stays_down` is set.
     fn stop(&self, timeout: Duration, stays_down: bool) -> BoxFuture<'_, Result<(), Error>>;
+
+    /// Whether the running process is known to have been asked to stop.
+    fn is_stopping(&self) -> BoxFuture<'_, bool>;
+
+    /// Makes the next `stop` signal the process again, unless the earlier stop still has time left.
+    fn forget_overdue_stop(&self) -> BoxFuture<'_, Result<(), Error>>;
 
     /// Returns an error unless the manager can let the database finish saving its data and then
     /// keep it stopped.
@@ -132,7 +139,8 @@ pub trait ProcessManager: Send + Sync + 'static {
         None
     }
 
-    /// Whether the manager, when last queried, was still preparing to execute the binary.
+    /// Whether the manager, when last queried, was still preparing to execute the binary, or was
+    /// too slow to report a start.
     fn is_preparing_start(&self) -> bool {
         false
     }

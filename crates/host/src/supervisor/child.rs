@@ -129,7 +129,7 @@ impl DatabaseProcess {
         Instant::now() - self.tracked_since
     }
 
-    /// Sends the stop signal, at most once per process.
+    /// Sends the stop signal, unless the process is already `stopping`.
     pub(crate) fn terminate(&mut self, signal: StopSignal) -> io::Result<()> {
         if !self.stopping {
             self.signal(signal.to_signal())?;

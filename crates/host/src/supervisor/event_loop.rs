@@ -211,6 +211,14 @@ impl SupervisorLoop {
                 };
                 self.send_reply(reply, outcome);
             }
+            Request::ForgetStop => {
+                if self.pending_stops.is_empty()
+                    && let Some(database) = &mut self.database
+                {
+                    database.stopping = false;
+                }
+                self.send_reply(reply, Outcome::Done);
+            }
             Request::Stop { timeout_ms } => {
                 self.set_desired(DesiredState::Down).await;
                 self.reload_stop_signal().await;

@@ -86,6 +86,18 @@ impl ProcessManager for BuiltinManager {
         })
     }
 
+    fn is_stopping(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move { self.status().await.is_ok_and(|status| status.stopping) })
+    }
+
+    fn forget_overdue_stop(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.call(&Request::ForgetStop, STATUS_TIMEOUT)
+                .await
+                .map(drop)
+        })
+    }
+
     fn set_installed_digest(&self, installed: Option<KnownDigest>) {
         *self
             .installed_digest

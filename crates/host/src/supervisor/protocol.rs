@@ -26,6 +26,8 @@ pub enum Request {
     Stop {
         timeout_ms: u64,
     },
+    /// Makes the next `Stop` send the signal again. Ignored until every earlier one has timed out.
+    ForgetStop,
     /// Starts the database and keeps it running. Rejected if the installed binary is not
     /// `expected`.
     Start {

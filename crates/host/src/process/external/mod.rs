@@ -9,7 +9,9 @@
 //! The daemon stops the database through the manager instead if it must stay down, or if the
 //! manager does not restart it automatically.
 
+mod query_time;
 mod relocation;
+mod stop_record;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -18,11 +20,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::host_machine::{LaunchConfig, ManagerStatus};
 use futures_util::future::BoxFuture;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
+use self::query_time::QueryTime;
+use self::stop_record::StopRecord;
 use super::dependents::Dependents;
 use super::detect::{DetectedManager, describe_move, detect_manager, serving_process};
 use super::launch_inputs::LaunchInputs;
@@ -35,8 +40,8 @@ use super::{
 };
 use crate::installation::install::Install;
 use crate::process::subprocess;
+use crate::storage::files;
 use crate::storage::files::io_context;
-use crate::storage::{files, json_file};
 
 /// The database is not the daemon's child, so its exit and start are detected by polling.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -44,6 +49,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const DRIFT_CACHE_TTL: Duration = Duration::from_secs(3);
 /// Keeps a hung `systemctl`, `pm2` or configured command from blocking the daemon.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a health probe may inspect the process. It makes up to four queries, and must outlast
+/// them all: an abandoned probe reports nothing, not even the manager's timeout.
+pub(crate) const INSPECTION_MAX: Millis = Millis::seconds(4 * COMMAND_TIMEOUT.as_secs() + 10);
 
 /// The operations that `ExternalManager` needs from a specific process manager.
 pub trait ServiceBackend: Send + Sync + 'static {
@@ -204,9 +212,8 @@ pub enum ServiceState {
 pub struct ExternalManager {
     backend: Box<dyn ServiceBackend>,
     install: Install,
-    /// The file that records which process was asked to stop. It survives a daemon restart and
-    /// prevents a second signal, which could interrupt the database while it saves its data.
-    stop_record_path: PathBuf,
+    stop_record: StopRecord,
+    query_time: QueryTime,
     /// The file that records the `LaunchInputs` of the running process.
     baseline_path: PathBuf,
     dependents: Dependents,
@@ -227,7 +234,8 @@ impl ExternalManager {
         Self {
             backend: Box::new(backend),
             install: install.into(),
-            stop_record_path: data_dir.join("told-to-end.json"),
+            stop_record: StopRecord::new(data_dir),
+            query_time: QueryTime::default(),
             baseline_path: data_dir.join("launch-inputs.json"),
             dependents: Dependents::new(data_dir),
             stop_method: StopMethod::default(),
@@ -256,7 +264,8 @@ impl ExternalManager {
     async fn query_status(&self) -> Result<ServiceStatus, Error> {
         let is_down =
             |status: &ServiceStatus| status.pid.is_none() && status.state != ServiceState::Up;
-        let status = self.backend.query_status(&self.install).await;
+        let query = self.backend.query_status(&self.install);
+        let status = self.query_time.measure(query).await;
         let Some(port) = self.port.filter(|_| status.as_ref().map_or(true, is_down)) else {
             return status;
         };
@@ -324,19 +333,6 @@ impl ExternalManager {
         Ok(database_process)
     }
 
-    /// Returns the process that was last asked to stop.
-    async fn last_stopped(&self) -> Option<ProcessIdentity> {
-        let path = self.stop_record_path.clone();
-        let read = files::run_blocking(move || json_file::read(&path));
-        read.await.ok()?
-    }
-
-    async fn record_stop(&self, identity: ProcessIdentity) -> Result<(), Error> {
-        let path = self.stop_record_path.clone();
-        let written = files::run_blocking(move || json_file::write(&path, &identity));
-        written.await.map_err(Error::Io)
-    }
-
     /// Runs the `stop` hook. Unlike a signal, it can fail, so every attempt runs it again.
     async fn run_stop_hook(
         &self,
@@ -350,14 +346,19 @@ impl ExternalManager {
                 manager: self.backend.name(),
                 why: format!("hook stop failed: {error}"),
             }),
-            _ => self.record_stop(identity).await,
+            _ => self.stop_record.write(identity, time_limit).await,
         }
     }
 
     /// Asks the process to stop, unless it has been asked already. If `stays_down` is set, the
     /// manager must not restart it.
-    async fn request_stop(&self, identity: ProcessIdentity, stays_down: bool) -> Result<(), Error> {
-        if self.last_stopped().await == Some(identity) {
+    async fn request_stop(
+        &self,
+        identity: ProcessIdentity,
+        time_limit: Duration,
+        stays_down: bool,
+    ) -> Result<(), Error> {
+        if self.stop_record.process().await == Some(identity) {
             return Ok(());
         }
         let status = self.refresh_status().await?;
@@ -369,7 +370,7 @@ impl ExternalManager {
         self.dependents
             .record(&*self.backend, Some(identity))
             .await?;
-        self.record_stop(identity).await?;
+        self.stop_record.write(identity, time_limit).await?;
         let stop = async {
             match status.auto_restart || is_unguarded {
                 _ if stays_down => self.backend.stop().await,
@@ -388,10 +389,8 @@ impl ExternalManager {
         };
         let result = stop.await;
         if result.is_err() {
-            // With the record in place, no later plan would ask this process to stop.
-            let path = self.stop_record_path.clone();
-            let removed = files::run_blocking(move || files::remove_durably(&path));
-            removed.await.map_err(Error::Io)?;
+            // With the record in place, the next attempt would only wait.
+            self.stop_record.remove().await?;
         }
         result
     }
@@ -400,7 +399,7 @@ impl ExternalManager {
     /// The caller has to apply a timeout.
     async fn wait_for_start(&self) -> Result<ProcessIdentity, Error> {
         let (began, mut attempt) = (Instant::now(), StartAttempt::default());
-        let stopped_process = self.last_stopped().await;
+        let stopped_process = self.stop_record.process().await;
         loop {
             match self.find().await? {
                 Some(identity) if Some(identity) != stopped_process => return Ok(identity),
@@ -526,7 +525,8 @@ impl ProcessManager for ExternalManager {
             };
             let started = Instant::now();
             if stays_down || self.stop_method.command.is_empty() {
-                self.request_stop(identity, stays_down).await?;
+                self.request_stop(identity, stop_timeout, stays_down)
+                    .await?;
             } else {
                 self.run_stop_hook(identity, stop_timeout).await?;
             }
@@ -550,6 +550,17 @@ impl ProcessManager for ExternalManager {
         _launch_config: LaunchConfig,
     ) -> BoxFuture<'_, Result<ProcessIdentity, Error>> {
         Box::pin(self.wait_for_start())
+    }
+
+    fn is_stopping(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let process = self.stop_record.process().await;
+            process.is_some_and(ProcessIdentity::is_running)
+        })
+    }
+
+    fn forget_overdue_stop(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(self.stop_record.remove_if_overdue())
     }
 
     fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, Error>> {
@@ -576,9 +587,14 @@ impl ProcessManager for ExternalManager {
 
     fn describe_failure(&self) -> BoxFuture<'_, Option<String>> {
         Box::pin(async move {
-            let status = self.cache().status.clone()?.1;
-            let log = self.log_tail(FAILURE_LOG_LINES).await.unwrap_or_default();
-            format_failure(status.last_exit, &log)
+            let slow = self.query_time.slow().map(|slow| slow.to_string());
+            let mut causes = Vec::from_iter(slow);
+            let cached = self.cache().status.clone();
+            if let Some((_, status)) = cached {
+                let log = self.log_tail(FAILURE_LOG_LINES).await.unwrap_or_default();
+                causes.extend(format_failure(status.last_exit, &log));
+            }
+            (!causes.is_empty()).then(|| causes.join("; "))
         })
     }
 
@@ -590,6 +606,9 @@ impl ProcessManager for ExternalManager {
     }
 
     fn is_preparing_start(&self) -> bool {
+        if self.query_time.slow().is_some() {
+            return true;
+        }
         // Configured commands report a crash loop and a slow start alike, as `AwaitingRestart`.
         self.cache().status.as_ref().is_some_and(|(_, status)| {
             status.is_start_pending && status.state != ServiceState::AwaitingRestart
@@ -787,6 +806,39 @@ mod tests {
             .unwrap_err();
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn slow_manager_is_blamed_for_a_start_timeout() {
+        let directory = tempfile::tempdir().unwrap();
+        let service = FakeService {
+            states: vec![ServiceState::Up].into(),
+            query_time: Duration::from_secs(13),
+        };
+        let manager = ExternalManager::new(service, directory.path().join("db"), directory.path());
+        let start = timeout(Duration::from_secs(10), manager.wait_for_start());
+        start.await.unwrap_err();
+        assert!(manager.is_preparing_start());
+        let cause = manager.describe_failure().await.unwrap();
+        assert!(cause.contains("process manager is slow"), "{cause}");
+        manager.query_time.measure(async {}).await;
+        assert!(!manager.is_preparing_start());
+    }
+
+    #[tokio::test]
+    async fn only_an_overdue_stop_is_requested_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path();
+        let manager = ExternalManager::new(FakeService::stopped(), path.join("db"), path);
+        let process = ProcessIdentity::from_pid(std::process::id()).unwrap();
+        for (limit, is_repeated) in [(Duration::MAX, false), (Duration::ZERO, true)] {
+            manager.stop_record.write(process, limit).await.unwrap();
+            assert!(manager.is_stopping().await);
+            manager.forget_overdue_stop().await.unwrap();
+            // The service rejects a request that reaches it.
+            let result = manager.request_stop(process, limit, true).await;
+            assert_eq!(result.is_err(), is_repeated);
+        }
+    }
+
     #[tokio::test]
     async fn rejected_stop_is_requested_again() {
         let directory = tempfile::tempdir().unwrap();
@@ -794,7 +846,10 @@ mod tests {
         let manager = ExternalManager::new(FakeService::stopped(), path.join("db"), path);
         let process = ProcessIdentity::from_pid(std::process::id()).unwrap();
         for _ in 0..2 {
-            let error = manager.request_stop(process, true).await.unwrap_err();
+            let error = manager
+                .request_stop(process, Duration::MAX, true)
+                .await
+                .unwrap_err();
             assert_eq!(error.to_string(), "old: rejected");
         }
     }
