@@ -6,8 +6,8 @@ use std::num::NonZeroUsize;
 
 use aegis_updates::cli::{ConfigVerb, Exit};
 use aegis_updates::config::database::{
-    Adapter, Commands, Condition, Counter, Endpoint, Http, Listing, Manager, MemberPointers,
-    MinFollowers, RejoinEvidence, RestartGuard, StopSignal,
+    Adapter, Capacity, Commands, Condition, Counter, Endpoint, Http, Listing, Manager,
+    MemberPointers, MinFollowers, RejoinEvidence, RestartGuard, StopSignal,
 };
 use aegis_updates::config::load::Error;
 use aegis_updates::config::*;
@@ -56,8 +56,9 @@ fields! {
         min_version_pointer: String, alarm: Option<Endpoint>, alarm_pointer: String, environment_file: Option<PathBuf>,
         abort_transfer: Option<Endpoint>, promotable: Option<Endpoint>, hand_back: bool,
         restart_guard: Option<RestartGuard>, min_followers: Option<MinFollowers>,
-        unsupported: BTreeMap<String, Endpoint>,
+        unsupported: BTreeMap<String, Endpoint>, capacity: Option<Capacity>,
     }
+    Capacity { limit_pointer: String, used_pointer: String }
     RestartGuard {
         empty: Endpoint, offset_pointer: String, promote_advice: String, follow_advice: String, rejoin_advice: String,
     }
@@ -99,7 +100,7 @@ exact_variants! {
 traits! {
     [Debug + Clone + Eq + Serialize + DeserializeOwned] for Config, Node, Tls, Database, Commands, Http, Endpoint;
     [Debug + Clone + Eq + Serialize + DeserializeOwned] for Condition, Counter, MemberPointers;
-    [Debug + Clone + Eq + Serialize + DeserializeOwned] for Listing, MinFollowers, RestartGuard;
+    [Debug + Clone + Eq + Serialize + DeserializeOwned] for Capacity, Listing, MinFollowers, RestartGuard;
     [Debug + Clone + Eq + Serialize + DeserializeOwned + Default] for Cluster, Listen, Raft, Timeouts, Log, Tls;
     [Debug + Copy + Eq + Serialize + DeserializeOwned] for Manager;
     [Debug + Copy + Eq + Serialize + DeserializeOwned + Default] for Profile, LogFormat, Adapter, RejoinEvidence,

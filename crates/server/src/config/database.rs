@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::duration::Millis;
 pub use aegis_updates_host::adapter::http::{
-    Condition, Counter, Endpoint, Listing, MemberPointers, MinFollowers, RestartGuard,
+    Capacity, Condition, Counter, Endpoint, Listing, MemberPointers, MinFollowers, RestartGuard,
     Settings as Http,
 };
 use aegis_updates_host::installation::install::Install;

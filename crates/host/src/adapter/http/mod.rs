@@ -2,6 +2,7 @@
 //! URL or a command. Optional steps without an endpoint are skipped.
 
 mod access;
+mod capacity;
 mod command;
 mod condition;
 mod diagnosis;
@@ -25,6 +26,7 @@ use std::time::Duration;
 use aegis_updates_core::base::limits::DATABASE_BACKUP_MAX;
 
 use self::access::Access;
+pub use self::capacity::Capacity;
 pub use self::command::{CommandRunner, Environment};
 pub use self::condition::Condition;
 pub(super) use self::condition::is_pointer;

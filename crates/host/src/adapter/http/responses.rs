@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use serde_json::Value;
 
 use super::access::Access;
+use super::capacity::Usage;
 use super::condition::is_true;
 use super::output::Output;
 use super::{Endpoint, Http, Settings};
@@ -26,6 +27,7 @@ pub(super) struct Role {
     pub is_learner: bool,
     pub member_id: Option<String>,
     pub cluster_id: Option<String>,
+    pub usage: Option<Usage>,
 }
 
 impl Http {
@@ -170,6 +172,7 @@ impl Responses<'_> {
             is_learner: is_true(&output.value, settings.learner_pointer.as_deref()),
             member_id: read_id(settings.member_id_pointer.as_deref())?,
             cluster_id: read_id(settings.cluster_id_pointer.as_deref())?,
+            usage: settings.capacity.as_ref().and_then(|it| it.read(output)),
         })
     }
 

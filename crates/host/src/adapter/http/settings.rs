@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use super::condition::is_pointer;
-use super::{Counter, Endpoint, MemberPointers, MinFollowers, RestartGuard};
+use super::{Capacity, Counter, Endpoint, MemberPointers, MinFollowers, RestartGuard};
 use crate::adapter::Error;
 
 /// The `[database.http]` table: the endpoints that the generic HTTP adapter calls.
@@ -39,6 +39,8 @@ pub struct Settings {
     pub abort_transfer: Option<Endpoint>,
     /// Must succeed on a member before it is made the leader.
     pub promotable: Option<Endpoint>,
+    /// Keeps a member from being made the leader if its memory limit is too low for the data.
+    pub capacity: Option<Capacity>,
     /// Whether the node that led before a plan takes the leadership back when the plan ends.
     #[serde(default)]
     pub hand_back: bool,
@@ -146,6 +148,10 @@ impl Settings {
         if let Some(it) = &self.restart_guard {
             pointers.push(("restart_guard", Some(&it.offset_pointer)));
         }
+        if let Some(it) = &self.capacity {
+            let all = [&it.limit_pointer, &it.used_pointer];
+            pointers.extend(all.map(|pointer| ("capacity", Some(pointer))));
+        }
         if let Some(it) = &self.min_followers {
             let all = [&it.required_pointer, &it.current_pointer];
             pointers.extend(all.map(|pointer| ("min_followers", Some(pointer))));
@@ -235,9 +241,10 @@ impl Settings {
                 has_successor
                     || (self.abort_transfer.is_none()
                         && self.promotable.is_none()
+                        && self.capacity.is_none()
                         && !self.hand_back),
                 "transfer_leadership",
-                "must name a successor if `abort_transfer`, `promotable` or `hand_back` is set",
+                "must name a successor if `abort_transfer`, `promotable`, `capacity` or `hand_back` is set",
             ),
             (
                 !self.hand_back

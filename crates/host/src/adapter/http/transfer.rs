@@ -110,6 +110,11 @@ impl Http {
                 .await
                 .map_err(|error| format!("{} is not promotable: {error}", peer.name))?;
         }
+        if let Some(capacity) = &self.settings.capacity {
+            capacity
+                .check(leader.usage, role.usage)
+                .map_err(|error| format!("{} is not promotable: {error}", peer.name))?;
+        }
         Ok(Follower {
             id: role.member_id.unwrap_or_else(|| peer.name.clone()),
             address: peer.address.clone(),

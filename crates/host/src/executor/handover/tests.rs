@@ -30,6 +30,7 @@ impl Lab {
             "caught_up": { "command": status, "condition": { "pointer": "/lag", "equals": 0 } },
             "leader": { "command": status, "condition": { "pointer": "/role", "equals": "leader" } },
             "promotable": { "command": status, "condition": { "pointer": "/priority", "at_least": 1 } },
+            "capacity": { "limit_pointer": "/limit", "used_pointer": "/used" },
             "cluster_id_pointer": "/cluster",
             "learner_pointer": "/learner",
             "transfer_leadership": { "command": script(". ./transfer") },
@@ -57,7 +58,8 @@ impl Lab {
     }
 
     fn set(&self, member: &str, line: &str) {
-        let status = format!("cluster:1\nrole:follower\nlag:0\npriority:1\n{line}\n");
+        let status =
+            format!("cluster:1\nrole:follower\nlag:0\npriority:1\nlimit:9\nused:9\n{line}\n");
         fs::write(self.path(member), status).unwrap();
     }
 
@@ -126,6 +128,8 @@ async fn handover_skips_members_that_must_not_lead() {
         ("learner:true", ""),
         ("cluster:2", ""),
         ("priority:0", follows),
+        ("limit:8", follows),
+        ("limit:unknown", follows),
         ("lag:9", follows),
         ("drained", follows),
     ] {
