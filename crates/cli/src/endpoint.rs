@@ -67,7 +67,9 @@ pub(crate) fn build_session(globals: Globals, target: Target) -> Result<Session,
         endpoints.extend(sockets.into_iter().map(Endpoint::ControlSocket));
     }
     let ca_file = globals.ca_file.as_ref().or(context.ca_file.as_ref());
-    let ca_pem = ca_file.map(read_file).transpose()?;
+    let ca_pem = ca_file
+        .map(|path| read_file(path, files::read_text))
+        .transpose()?;
     let client = Client::new(Settings {
         endpoints,
         token,
@@ -133,7 +135,7 @@ impl ContextFile {
     /// Returns the file's contents and its text. A missing file counts as empty.
     pub fn read(path: &Path) -> Result<(Self, String), Failure> {
         let text = if path.exists() {
-            read_file(path)?
+            read_file(path, files::read_settings)?
         } else {
             String::new()
         };
@@ -165,8 +167,11 @@ fn context(globals: &Globals) -> Result<Context, Failure> {
     }
 }
 
-fn read_file(path: impl AsRef<Path>) -> Result<String, Failure> {
+fn read_file(
+    path: impl AsRef<Path>,
+    read: fn(&Path) -> std::io::Result<String>,
+) -> Result<String, Failure> {
     let path = path.as_ref();
-    files::read_text(path)
+    read(path)
         .map_err(|error| Failure::usage(format!("failed to read {}: {error}", path.display())))
 }

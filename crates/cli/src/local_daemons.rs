@@ -150,7 +150,7 @@ fn read_daemon(config: &Path, default_socket: &Path) -> Result<Option<Daemon>, S
 }
 
 fn read_if_present(path: &Path) -> Result<Option<String>, String> {
-    match files::read_text(path) {
+    match files::read_settings(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(format!("failed to read {}: {error}", path.display())),

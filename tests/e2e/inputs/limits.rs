@@ -18,7 +18,10 @@ async fn oversized_input_is_refused() {
             r#"ulimit -d 524288
             says 'limit of 16 MiB' au --endpoint $API --token-file - status < /dev/zero
             says 'limit of 16 MiB' au cluster rotate-ca --ca-certificate /dev/zero --ca-key /dev/zero
-            says 'limit of 16 MiB' au config check --config /dev/zero"#,
+            says 'limit of 1 MiB' au config check --config /dev/zero
+            truncate -s 2M large.env
+            sed "s|^\[database\]|&\nenvironment_file = \"$PWD/large.env\"|" $CONFIG > large.toml
+            says 'limit of 1 MiB' au config check --config large.toml"#,
         ),
         (
             "backup from a pipe",

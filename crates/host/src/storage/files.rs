@@ -15,6 +15,8 @@ use super::guarded;
 
 /// The size limit of a text file that an operator provides. A system's CA bundle is below 1 MiB.
 const TEXT_SIZE_MAX: u64 = 16 << 20;
+/// The size limit of a configuration or environment file. Parsing one can take 40 times its size.
+const SETTINGS_SIZE_MAX: u64 = 1 << 20;
 
 /// An I/O error with its operation and path. The message does not include `source`.
 #[derive(Debug, thiserror::Error)]
@@ -147,14 +149,19 @@ pub fn read_text(path: &Path) -> io::Result<String> {
 
 /// Like `read_text`, for a stream such as stdin.
 pub fn read_text_from(source: impl Read) -> io::Result<String> {
-    let text = io::read_to_string(read_limited(source)?.as_slice())?;
+    let text = io::read_to_string(read_limited(source, TEXT_SIZE_MAX)?.as_slice())?;
     Ok(strip_bom(&text).to_owned())
 }
 
-fn read_limited(source: impl Read) -> io::Result<Vec<u8>> {
+/// Like `read_text`, with the lower size limit of a configuration or environment file.
+pub fn read_settings(path: &Path) -> io::Result<String> {
+    read_text_from(read_limited(guarded::open_input(path)?, SETTINGS_SIZE_MAX)?.as_slice())
+}
+
+fn read_limited(source: impl Read, limit: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    if source.take(TEXT_SIZE_MAX + 1).read_to_end(&mut bytes)? as u64 > TEXT_SIZE_MAX {
-        let why = format!("the file exceeds the limit of {} MiB", TEXT_SIZE_MAX >> 20);
+    if source.take(limit + 1).read_to_end(&mut bytes)? as u64 > limit {
+        let why = format!("the file exceeds the limit of {} MiB", limit >> 20);
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
     }
     Ok(bytes)
@@ -168,7 +175,7 @@ pub fn strip_bom(text: &str) -> &str {
 /// Like `read_text`, for a PEM file, whose comments need not be UTF-8. Concatenated files can have
 /// a byte order mark before each block.
 pub fn read_pem(path: &Path) -> io::Result<String> {
-    read_limited(guarded::open_input(path)?)
+    read_limited(guarded::open_input(path)?, TEXT_SIZE_MAX)
         .map(|bytes| String::from_utf8_lossy(&bytes).replace('\u{feff}', ""))
 }
 
@@ -305,6 +312,17 @@ mod tests {
     #[tokio::test]
     async fn run_blocking_returns_the_result() {
         assert_eq!(run_blocking(|| 6 * 7).await, 42);
+    }
+
+    #[test]
+    fn settings_have_a_lower_size_limit() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(SETTINGS_SIZE_MAX).unwrap();
+        read_settings(file.path()).unwrap();
+        file.as_file().set_len(SETTINGS_SIZE_MAX + 1).unwrap();
+        let error = read_settings(file.path()).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
+        read_text(file.path()).unwrap();
     }
 
     #[test]

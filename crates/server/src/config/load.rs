@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host::storage::files::read_text;
+use aegis_updates_host::storage::files::read_settings;
 use serde::Deserialize as _;
 use toml::{Table, Value};
 
@@ -49,7 +49,7 @@ pub fn load(
     path: &Path,
     variables: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Config, Error> {
-    let text = read_text(path).map_err(|error| Error::Unreadable {
+    let text = read_settings(path).map_err(|error| Error::Unreadable {
         path: path.to_owned(),
         why: error.to_string(),
     })?;

@@ -19,7 +19,7 @@ use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::{
     CommandBackend, ExternalManager, Pm2, ProcessManager, StopMethod, Systemd, proc,
 };
-use aegis_updates_host::storage::files::{io_context, read_text};
+use aegis_updates_host::storage::files::{io_context, read_settings};
 use aegis_updates_host::storage::json_file::is_too_new;
 use aegis_updates_host::storage::{files, json_file};
 use aegis_updates_host::system::session::{Owner, ResourceLimits};
@@ -306,7 +306,7 @@ pub fn supervisor_settings(config: &Config) -> Result<supervisor::Settings, Erro
 
 /// Reads a file of `NAME=value` lines.
 pub(super) fn read_environment(path: &Path) -> Result<Vec<(String, String)>, Error> {
-    let text = read_text(path).map_err(io_context("read", path));
+    let text = read_settings(path).map_err(io_context("read", path));
     environment::parse(&text.map_err(Error::Io)?).map_err(|problem| Error::Environment {
         path: path.to_owned(),
         problem,

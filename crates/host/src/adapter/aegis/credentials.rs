@@ -13,7 +13,8 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Reads a file with two lines: the user name and the password. Blank lines may follow. Blocking.
+    /// Reads a file with two lines: the user name and the password. Blank lines may follow.
+    /// Whitespace around the user name is ignored, but it may be part of a password. Blocking.
     pub fn from_file(path: &Path) -> Result<Self, Error> {
         let invalid = |why: String| Error::Credentials {
             path: path.to_owned(),
@@ -23,7 +24,7 @@ impl Credentials {
             .map_err(|error| invalid(format!("cannot be read: {error}")))?;
         let mut lines = text.lines();
         match (
-            lines.next(),
+            lines.next().map(str::trim),
             lines.next(),
             lines.find(|it| !it.trim().is_empty()),
         ) {
@@ -52,12 +53,12 @@ mod tests {
     fn credentials_file_needs_two_lines_and_stays_secret() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("user");
-        std::fs::write(&path, "\u{feff}admin\r\ncorrect horse battery\n\r\n \n").unwrap();
+        std::fs::write(&path, "\u{feff}\tadmin \r\ncorrect horse battery \n\r\n \n").unwrap();
         let credentials = Credentials::from_file(&path).unwrap();
         assert_eq!(credentials.username, "admin");
-        assert_eq!(credentials.password, "correct horse battery");
+        assert_eq!(credentials.password, "correct horse battery ");
         assert!(!format!("{credentials:?}").contains("horse"));
-        for bad in ["", "admin\n", "a\nb\nc\n", "a\nb\n\nc", "\npassword\n"] {
+        for bad in ["", "admin\n", "a\nb\nc\n", "a\nb\n\nc", " \npassword\n"] {
             std::fs::write(&path, bad).unwrap();
             let error = Credentials::from_file(&path).unwrap_err().to_string();
             assert!(
