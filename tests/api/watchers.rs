@@ -1,13 +1,14 @@
 //! Measures how much the Raft log's write throughput drops while CLI clients and web pages watch a
 //! plan (a rolling update). It uses a `Rig`, one real Raft member in the test process. Run it with
-//! `cargo xtask measure watchers`.
+//! `cargo xtask measure watchers`. Also tests where the journal of one plan starts.
 
 use std::time::Duration;
 
 use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::plans::strategy::Strategy;
-use aegis_updates_core::state_machine::commands::{Command, RevokeToken};
-use aegis_updates_testbed::in_process::fixtures::{PLAN, spec, token};
+use aegis_updates_core::state_machine::commands::{Command, QuarantineRelease, RevokeToken};
+use aegis_updates_testbed::in_process::fixtures::{PLAN, spec, submission, token};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
 use futures_util::future::join_all;
 use serde_json::json;
@@ -119,4 +120,23 @@ async fn measure_write_rate(rig: &Rig) -> f64 {
     let started = Instant::now();
     join_all((0..WRITERS).map(client)).await;
     (WRITERS * PAIRS_PER_WRITER * 2) as f64 / started.elapsed().as_secs_f64()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn journal_of_a_plan_starts_at_its_creation() {
+    let rig = Rig::with_nodes(3).await;
+    // As many records as one request scans.
+    let earlier = (0..2_000_u32).map(|number| {
+        let (sha256, version) = (Digest::of(&number.to_be_bytes()), format!("0.0.{number}"));
+        submission(
+            ME,
+            Command::QuarantineRelease(QuarantineRelease { sha256, version }),
+        )
+    });
+    rig.must_apply_all(earlier).await;
+    rig.create_plan(spec(None, Strategy::default())).await;
+    let request = ApiRequest::get("/journal?order=oldest&plan=p-1");
+    let page = request.send(&rig.api).await.json();
+    assert_eq!(page["records"][0]["fact"]["fact"], "plan_created", "{page}");
+    rig.shutdown().await;
 }

@@ -76,6 +76,13 @@ async fn console_shows_history_and_starts_a_previewed_roll() {
     for expected in ["SHA-256", "(leader)", "already runs", "now on 1.0.0"] {
         assert!(preview.contains(expected), "{expected}: {preview}");
     }
+    for node in ["n2", "n3"] {
+        let choose = format!("document.querySelector('#roll-nodes [value={node}]').click()");
+        browser.evaluate(&choose).await;
+    }
+    assert_eq!(read_text(&browser, "#preview").await, "");
+    browser.click("Preview").await;
+    browser.wait_for_text("Preview of 1.1.0").await;
     browser.click("Start roll to 1.1.0").await;
     browser.wait_for_text("UPDATING").await;
     follow_link(&browser, "#history", "p-2 · ").await;
@@ -84,6 +91,12 @@ async fn console_shows_history_and_starts_a_previewed_roll() {
     for expected in ["Pause after 1 node", "Pause for an operator"] {
         assert!(details.contains(expected), "{expected}: {details}");
     }
+
+    let timeline = read_text(&browser, ".timeline").await;
+    assert!(
+        timeline.contains("n3") && !timeline.contains("n1"),
+        "{timeline}"
+    );
 
     // A viewer sees the running roll, but no controls and no database log.
     browser.click("Sign out").await;

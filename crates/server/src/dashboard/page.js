@@ -385,11 +385,12 @@ function showLast({ newest_update: update, not_begun: tried, verdict, progress }
     tell(tried.plan, `The update to ${tried.to} failed ${ago(tried)}, before any node was changed.`, tried.why, true);
   } else if (isShown && update?.ended_ms_ago != null) {
     const ends = { Failed: "failed", Cancelled: "was cancelled" };
-    const undone = update.stopped_early ? "stopped at its first node" : "was rolled back";
+    const undone = update.back.length ? "was not fully rolled back"
+      : update.stopped_early ? "stopped at its first node" : "was rolled back";
     const end = update.taken_back_by ? undone : ends[update.status];
     const what = end ? `The update to ${update.to} ${end} ${ago(update)}.`
       : `Last update: ${update.from} → ${update.to}, ${ago(update)}, by ${update.by}.`;
-    tell(update.plan, what, update.detail, Boolean(end));
+    tell(update.taken_back_by ?? update.plan, what, update.detail, Boolean(end));
   }
   fill($("last"), parts);
 }

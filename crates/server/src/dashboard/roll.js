@@ -5,7 +5,8 @@ import { $, addView, ask, capital, complain, element, fill, line, told as format
 import { uploadRelease } from "./upload.js";
 
 /**
- * @typedef {{version: string, binary_url?: string, sha256?: string, archive_sha256?: string, strategy: object}} PlanRequest
+ * @typedef {{version: string, binary_url?: string, sha256?: string, archive_sha256?: string, nodes?: string[],
+ *   strategy: object}} PlanRequest
  * @typedef {{node: string, leads: boolean, running: ?string, already_there: boolean, artifact_error: ?string,
  *   forecast?: {clients: ?string}}} PreviewNode
  * @typedef {{waves: PreviewNode[][], version: ?string, binary_url: ?string, binary_path: ?string, sha256: ?string,
@@ -79,7 +80,7 @@ function showPreview(request, preview) {
     element("h3", {}, `Preview of ${version}`),
     ...notice("This roll cannot start", "bad", blockers),
     ...notice("Warnings", "warn", preview.cautions),
-    line(isUpToDate && !blockers.length ? "Nothing to do: all nodes already run this binary." : ""),
+    line(isUpToDate && !blockers.length ? `Nothing to do: ${request.nodes ? "the chosen" : "all"} nodes already run this binary.` : ""),
     definitionList([
       ["Source", preview.binary_url],
       ["Selected by", preview.selected_by],
@@ -95,12 +96,25 @@ function showPreview(request, preview) {
   $("roll-start").querySelector("button").textContent = `Start roll to ${version}`;
 }
 
+/** @type {() => string[]} */
+const chosenNodes = () => [...$("roll-nodes").querySelectorAll(":checked")].map((box) => box.value);
+
+/** Offers each node. A chosen node stays after it has left the cluster, because an empty choice means all nodes. */
+async function showNodeChoices({ nodes }) {
+  const chosen = chosenNodes();
+  const names = new Set([...nodes.map(({ node }) => node), ...chosen]);
+  fill($("roll-nodes"), [...names].map((value) =>
+    element("label", {}, element("input", { type: "checkbox", value, checked: chosen.includes(value) }), value)));
+}
+
 async function previewRoll() {
   discardPreview();
   const { signal } = pending;
   const valueOf = (/** @type {string} */ id) => $(id).value.trim() || undefined;
   const strategy = { canary: Number($("roll-canary").value), on_node_failure: $("roll-failure").value };
   const request = { version: valueOf("roll-version"), binary_url: valueOf("roll-url"), sha256: valueOf("roll-sha256"), strategy };
+  const nodes = chosenNodes();
+  if (nodes.length) request.nodes = nodes;
   const [file] = $("roll-file").files;
   const showProgress = (/** @type {string} */ text) => {
     if (!signal.aborted) fill($("preview"), [line(text, "faint")]);
@@ -191,3 +205,4 @@ for (const id of ["roll-url", "roll-sha256"]) {
 $("sign-in").addEventListener("submit", resetForm);
 window.addEventListener("hashchange", resetForm);
 addView(loadSuggestions);
+addView(showNodeChoices);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::journal::{Journal, JournalCursor, PruneJournal};
-use aegis_updates_api::member::Order;
+use aegis_updates_api::member::{Consistency, Order};
 use aegis_updates_api::timestamp::Moment;
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
@@ -69,7 +69,14 @@ async fn list(call: Call) -> Result<Journal, Problem> {
     } else {
         SCAN_MAX
     };
-    let from = after.map(|JournalCursor(index, ordinal)| (index, ordinal));
+    let mut from = after.map(|JournalCursor(index, ordinal)| (index, ordinal));
+    // No record refers to a plan before its creation.
+    if let (None, Order::Oldest, Some(id)) = (from, order, filter.plan)
+        && let Ok(local) = call.api.core.read(Consistency::Local).await
+        && let Some(plan) = local.state.plans.get(&id)
+    {
+        from = plan.created_index.checked_sub(1).map(|index| (index, 0));
+    }
     let scanned = call.api.core.journal(order, from, scan_limit).await?;
     let may_have_more = scanned.len() == scan_limit;
     let page = filter.page(order, &scanned, limit, may_have_more);
