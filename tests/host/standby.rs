@@ -1,11 +1,14 @@
 //! Tests how a host keeps and reports the possible losses of replicated writes.
 
 use std::fs;
+use std::sync::Arc;
 
+use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::replication::Note;
 use aegis_updates_testbed::ports::Port;
 use serde_json::json;
 
+use crate::fake_cluster::FakeCluster;
 use crate::replicated::protector;
 
 #[tokio::test]
@@ -28,5 +31,35 @@ async fn damaged_record_of_a_replicating_node_is_reported_until_confirmed() {
         daemon.confirm_losses_reported(&losses).await.unwrap();
         assert_eq!(daemon.status().pending_losses, []);
         assert_eq!(start_daemon().watch_replication().await.unwrap(), []);
+    }
+}
+
+#[tokio::test]
+async fn outage_is_no_loss_only_if_no_node_has_peers() {
+    for (flag, others_have_no_peers, losses) in [
+        ("--node-name", true, 0),
+        ("--node-name", false, 1),
+        ("--peers", true, 1),
+    ] {
+        let (directory, port) = (tempfile::tempdir().unwrap(), Port::lease().unwrap());
+        let address = port.address();
+        let settings = json!({ "health": { "url": format!("http://{address}/") } });
+        let mut daemon = protector(directory.path(), &port, settings);
+        let mut cluster = FakeCluster::new();
+        cluster.others_have_no_peers = others_have_no_peers;
+        daemon.link = Arc::new(cluster);
+        let launch = json!({
+            "arguments": [flag, address], "environment": {}, "working_dir": "/", "limits": {},
+        });
+        let state = json!({ "replicates": true, "launches": [[Digest::of(b"old"), launch]] });
+        let listener = json!({ "database": address, "bind": "127.0.0.1", "peers": ["127.0.0.1"] });
+        let record = json!({ "watched": { "listener": listener, "row_gaps": {} } });
+        let checks = &daemon.helper.directory;
+        fs::create_dir(checks).unwrap();
+        fs::write(checks.join("state.json"), state.to_string()).unwrap();
+        fs::write(checks.join("standby.json"), record.to_string()).unwrap();
+
+        daemon.note_pause().await.unwrap();
+        assert_eq!(daemon.watch_replication().await.unwrap().len(), losses);
     }
 }

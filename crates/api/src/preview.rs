@@ -8,10 +8,12 @@ use std::sync::Arc;
 
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
+use aegis_updates_core::base::version::Cluster;
 use aegis_updates_core::decision::forecast::Forecast;
 use aegis_updates_core::decision::{attention, gates, handoff, handover, order};
 use aegis_updates_core::fleet::node::Node;
 use aegis_updates_core::fleet::view::{ClusterView, Liveness};
+use aegis_updates_core::plans::balancer_waits::{BalancerWait, optional_under};
 use aegis_updates_core::plans::origins;
 use aegis_updates_core::plans::spec::{Release, Spec};
 use aegis_updates_core::plans::strategy::{Order, Strategy};
@@ -79,6 +81,23 @@ pub fn predict(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
         blocked,
         refused: attempt.refused,
         basis: preconditions::preview_digest(state, spec.nodes.as_ref()),
+    }
+}
+
+/// Shortens the estimated duration by the waits that the hosts expect to skip.
+pub fn deduct_skipped_waits(preview: &mut Preview, spec: &Spec, version: Cluster) {
+    let strategy = spec.strategy.clone().normalized();
+    let mut waits = optional_under(&strategy, &spec.kept_waits, version);
+    // This one is a timeout, which the estimate does not include.
+    waits.remove(&BalancerWait::Drain);
+    let deadlines = &strategy.deadlines;
+    let skipped_ms: u64 = waits.iter().map(|it| it.duration(deadlines).0).sum();
+    let nodes = preview.waves.iter().flatten();
+    let nodes: Vec<_> = nodes.filter(|node| !node.already_there).collect();
+    for batch in nodes.chunks(strategy.max_unavailable.max(1) as usize) {
+        if batch.iter().all(|node| node.forecast.skips_balancer_waits) {
+            preview.takes_ms = preview.takes_ms.saturating_sub(skipped_ms);
+        }
     }
 }
 

@@ -27,6 +27,8 @@ pub struct Forecaster<'a> {
     /// `host:port` at which the daemon reaches the database.
     pub address: &'a str,
     pub clients_wait: bool,
+    /// No load balancer polls this host, and no hook drives one.
+    pub has_no_balancer: bool,
 }
 
 impl Forecaster<'_> {
@@ -70,6 +72,8 @@ impl Forecaster<'_> {
                     (true, true) => ClientImpact::Wait,
                 },
             );
+        forecast.skips_balancer_waits =
+            self.has_no_balancer && forecast.clients == Some(ClientImpact::Wait);
         forecast
     }
 

@@ -21,6 +21,8 @@ pub struct Forecast {
     pub misses_writes: bool,
     /// What happens to a direct client's new requests during the restart. Null if unknown.
     pub clients: Option<ClientImpact>,
+    /// The host has no load balancer, so it skips the waits for one that the plan does not set.
+    pub skips_balancer_waits: bool,
 }
 
 /// What happens to new requests while a database restarts.
@@ -89,6 +91,7 @@ mod tests {
     fn refusal_remains_until_the_policy_allows_every_cause() {
         let forecast = Forecast {
             clients: Some(ClientImpact::Wait),
+            skips_balancer_waits: false,
             erases: ["kv".to_owned()].into(),
             cannot_rehearse: true,
             misses_writes: true,

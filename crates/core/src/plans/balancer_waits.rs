@@ -9,6 +9,7 @@ use utoipa::ToSchema;
 
 use super::deadlines::{Deadlines, InFlight};
 use super::plan::Plan;
+use super::strategy::Strategy;
 use crate::base::duration::Millis;
 use crate::base::version::Cluster;
 
@@ -67,12 +68,21 @@ pub fn min_cluster_version(kept: &BTreeSet<BalancerWait>) -> Cluster {
 
 /// Returns the waits that a host without a balancer may skip. A plan's hook may drive a balancer.
 pub fn optional(plan: &Plan, version: Cluster) -> BTreeSet<BalancerWait> {
-    let deadlines = &plan.strategy.deadlines;
+    optional_under(&plan.strategy, &plan.kept_waits, version)
+}
+
+/// Returns the `optional` waits of a plan that does not exist yet.
+pub fn optional_under(
+    strategy: &Strategy,
+    kept: &BTreeSet<BalancerWait>,
+    version: Cluster,
+) -> BTreeSet<BalancerWait> {
+    let deadlines = &strategy.deadlines;
     let is_optional = |wait: &BalancerWait| {
         version >= Cluster::FIFTH
-            && plan.strategy.hooks.is_empty()
+            && strategy.hooks.is_empty()
             && wait.is_default(deadlines)
-            && !plan.kept_waits.contains(wait)
+            && !kept.contains(wait)
             && (*wait != BalancerWait::Drain || deadlines.in_flight == InFlight::Drain)
     };
     BalancerWait::ALL.into_iter().filter(is_optional).collect()

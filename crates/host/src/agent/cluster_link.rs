@@ -50,6 +50,16 @@ pub trait ClusterLink: Send + Sync + 'static {
         Box::pin(async { Vec::new() })
     }
 
+    /// Whether every other daemon confirms that its database replicates to no peer.
+    fn others_have_no_peers(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { false })
+    }
+
+    /// Returns the `host:port` of each database whose host an operator has marked down.
+    fn marked_down_databases(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Returns a receiver that wakes whenever the result of `applied` may have changed.
     fn changes(&self) -> watch::Receiver<u64>;
 

@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use super::Protector;
 use super::peers::peer_arguments;
+use super::state::State;
 use crate::helper::listener::Settings;
 use crate::process::launch::Launch;
 use crate::process::tcp::{self, StateFlags};
@@ -32,7 +33,7 @@ pub(super) struct Sources {
     addresses: BTreeSet<IpAddr>,
     /// The listening addresses of the peers whose source is in `addresses`.
     measured: BTreeSet<IpAddr>,
-    /// The other peers, except those that are down.
+    /// The other peers, except those that are known to be down.
     pub unmeasured: Vec<String>,
 }
 
@@ -85,6 +86,26 @@ pub(super) async fn resolve(name: &str) -> Vec<SocketAddr> {
     lookup_host(name).await.into_iter().flatten().collect()
 }
 
+/// Whether the database is known to run without `--peers`.
+pub fn has_no_peers(launch: Option<&Launch>) -> bool {
+    launch.is_some() && peer_arguments(launch).is_empty()
+}
+
+/// Whether the peer is marked down, or refuses connections at all of its addresses. A peer that this
+/// host cannot reach or resolve may still send writes.
+async fn is_down(addresses: &[SocketAddr], marked_down: &[SocketAddr]) -> bool {
+    if addresses.iter().any(|it| marked_down.contains(it)) {
+        return true;
+    }
+    for address in addresses {
+        match timeout(CONNECT_TIMEOUT, TcpStream::connect(*address)).await {
+            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {}
+            _ => return false,
+        }
+    }
+    !addresses.is_empty()
+}
+
 /// Returns the clients of the database's open and recently closed connections.
 async fn recent_clients(settings: &Settings) -> BTreeSet<SocketAddr> {
     let states = StateFlags::ESTABLISHED | StateFlags::FIN_WAIT2 | StateFlags::TIME_WAIT;
@@ -97,6 +118,13 @@ async fn recent_clients(settings: &Settings) -> BTreeSet<SocketAddr> {
 }
 
 impl Protector {
+    /// Whether it is known that no node of the cluster sends its writes to another.
+    pub(super) async fn is_unreplicated(&self) -> bool {
+        let state = State::load(&self.helper).await;
+        state.is_ok_and(|it| has_no_peers(it.last_launch()))
+            && self.link.others_have_no_peers().await
+    }
+
     pub(crate) fn peer_sources(&self) -> BTreeSet<IpAddr> {
         self.memory.sources.borrow().addresses.clone()
     }
@@ -142,7 +170,7 @@ impl Protector {
         }
         // A peer may have no daemon that responds. It is measured if it runs on this host, or has
         // connected from the address that it listens on.
-        let mut unknown = Vec::new();
+        let mut unknown: Vec<String> = Vec::new();
         for name in names {
             let addresses: BTreeSet<_> = resolve(name).await.iter().map(SocketAddr::ip).collect();
             for &address in &addresses {
@@ -168,11 +196,41 @@ impl Protector {
                     .then(|| name.clone()),
             );
         }
-        let running = join_all(unknown.into_iter().map(|name| async {
-            let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(&name)).await;
-            matches!(connected, Ok(Ok(_))).then_some(name)
+        let mut marked_down = Vec::new();
+        for database in self.link.marked_down_databases() {
+            marked_down.extend(resolve(&database).await);
+            unknown.retain(|name| *name != database);
+        }
+        let marked_down = &marked_down;
+        let running = join_all(unknown.into_iter().map(|name| async move {
+            let addresses = resolve(&name).await;
+            (!is_down(&addresses, marked_down).await).then_some(name)
         }));
         sources.unmeasured = running.await.into_iter().flatten().collect();
         self.memory.sources.send_replace(sources);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn peer_is_down_only_if_it_refuses_or_is_marked_down() {
+        let bind = || {
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+            (socket.local_addr().unwrap(), socket)
+        };
+        let ((closed, _reserved), (slow, socket)) = (bind(), bind());
+        let _listener = socket.listen(0).unwrap();
+        // The first connection fills the backlog, so the next one times out.
+        assert!(!is_down(&[slow], &[]).await);
+        assert!(!is_down(&[closed, slow], &[]).await);
+        assert!(!is_down(&[], &[]).await);
+        assert!(is_down(&[closed], &[]).await);
+        assert!(is_down(&[slow], &[slow]).await);
     }
 }

@@ -144,7 +144,9 @@ impl Protector {
             .watched
             .as_ref()
             .is_some_and(|it| !it.listener.peers.is_empty());
-        standby.note((has_peers && !is_listening).then_some(Note::Paused));
+        if has_peers && !is_listening {
+            standby.note_unless_unreplicated(vec![Note::Paused]).await;
+        }
         Ok(())
     }
 
@@ -275,7 +277,21 @@ impl Standby<'_> {
             unanswered_ms: *self.protector.memory.unanswered_ms.borrow(),
         };
         let note = self.watch.observe(sample);
-        self.note(note);
+        self.note_unless_unreplicated(Vec::from_iter(note)).await;
+    }
+
+    /// Records `notes`, unless they only describe an outage and no node replicates its writes.
+    async fn note_unless_unreplicated(&mut self, notes: Vec<Note>) {
+        let is_outage = |it: &Note| matches!(it, Note::Down | Note::Hung { .. } | Note::Paused);
+        let may_withdraw = !notes.is_empty() && notes.iter().all(is_outage);
+        let (note_count, loss_count) = (self.notes.len(), self.unreported.len());
+        // They are recorded first, so that they remain if the caller is cancelled.
+        self.note(notes);
+        if may_withdraw && self.protector.is_unreplicated().await {
+            tracing::info!("no node replicates its writes, so none is missing");
+            self.notes.truncate(note_count);
+            self.unreported.truncate(loss_count);
+        }
     }
 
     pub(super) fn note(&mut self, notes: impl IntoIterator<Item = Note>) {
@@ -297,7 +313,8 @@ impl Standby<'_> {
         if report == Report::default() {
             return Ok(());
         }
-        self.note(report.notes(&control.skipped_directory().to_string_lossy()));
+        let notes = report.notes(&control.skipped_directory().to_string_lossy());
+        self.note_unless_unreplicated(notes).await;
         // On a full disk, the losses are still reported from memory.
         if !self.unreported.is_empty() {
             let _ = self.save().await;

@@ -36,7 +36,7 @@ use tokio::sync::watch;
 
 use super::member_service::MemberService;
 use super::peers::client;
-use super::peers::wire::{ChunkRequest, PermitRequest, SOURCES};
+use super::peers::wire::{ChunkRequest, NO_PEERS, PermitRequest, SOURCES};
 use super::service::{StatusService as _, WriteError};
 
 const SOURCES_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -106,6 +106,33 @@ impl ClusterLink for AgentLink {
                 .await
                 .unwrap_or_default()
         })
+    }
+
+    fn others_have_no_peers(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let replica = self.member_service.replica();
+            let (state, peers) = (replica.state(), replica.member().peer_client());
+            let mut requests = Vec::new();
+            for node in state.nodes.values().filter(|node| node.name != self.node) {
+                let request = client::request::<(), bool>(
+                    &peers,
+                    node.member,
+                    NO_PEERS,
+                    &(),
+                    SOURCES_TIMEOUT,
+                );
+                requests.push(request);
+            }
+            let responses = futures_util::future::join_all(requests).await;
+            !responses.is_empty() && responses.iter().all(|it| matches!(it, Ok(true)))
+        })
+    }
+
+    fn marked_down_databases(&self) -> Vec<String> {
+        let state = self.member_service.replica().state();
+        let down = state.nodes.values().filter(|it| it.marked_down.is_some());
+        down.map(|node| host_and_port(&node.address).to_owned())
+            .collect()
     }
 
     fn peers(&self) -> Vec<Peer> {

@@ -79,6 +79,8 @@ pub(crate) struct DaemonHost {
     pub catalog: Option<Catalog>,
     pub neighbors: Neighbors,
     pub clients_wait: bool,
+    /// Whether `after_drain` or `after_undrain` was configured at the daemon's start.
+    pub has_drain_hooks: bool,
     /// `host:port` at which this daemon reaches its database.
     pub database: String,
 }
@@ -177,6 +179,13 @@ impl LocalHost for DaemonHost {
         Box::pin(async move {
             let launch = async { self.forecaster()?.launch().await }.await;
             sources::towards(&database, launch.as_ref()).await
+        })
+    }
+
+    fn has_no_peers(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let launch = async { self.forecaster()?.launch().await }.await;
+            sources::has_no_peers(launch.as_ref())
         })
     }
 
@@ -329,6 +338,7 @@ impl DaemonHost {
             port: port.parse().ok()?,
             address: &self.database,
             clients_wait: self.clients_wait,
+            has_no_balancer: !self.has_drain_hooks && self.readiness.has_no_balancer(),
         })
     }
 
@@ -404,6 +414,7 @@ mod tests {
                 run_checks: Arc::new(|| Box::pin(async { Vec::new() })),
                 data_preview: None,
                 clients_wait: true,
+                has_drain_hooks: false,
                 database: String::new(),
                 catalog: None,
                 neighbors: Arc::new(Vec::new),

@@ -275,6 +275,8 @@ async fn start_control_plane(
         },
         neighbors: super::neighbors::of(config, config_path),
         clients_wait: config.database.clients_wait.unwrap_or(true),
+        has_drain_hooks: !config.hooks.after_drain.is_empty()
+            || !config.hooks.after_undrain.is_empty(),
         database: host::database_endpoint(&config.database.address)
             .unwrap_or_default()
             .to_owned(),

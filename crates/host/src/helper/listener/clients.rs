@@ -116,12 +116,13 @@ impl<'a> Clients<'a> {
         owner.is_err() && self.has_cut_request
     }
 
+    /// A process that cannot be found may be executing a request.
     fn is_server_busy(&mut self, socket: &Socket) -> bool {
         block_in_place(|| {
             self.server = self
                 .server
                 .or_else(|| proc::find_socket_owner(&[socket.inode()]).ok()?);
-            self.server.is_some_and(is_computing)
+            self.server.is_none_or(is_computing)
         })
     }
 
@@ -161,6 +162,20 @@ const fn has_just_responded(first: Traffic, now: Traffic, pause_ms: u32) -> bool
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn server_that_cannot_be_found_counts_as_busy() {
+        // No process holds a connection that has not been accepted.
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let database = listener.local_addr().unwrap();
+        let _client = std::net::TcpStream::connect(database).unwrap();
+        let settings =
+            serde_json::json!({ "database": database, "bind": "127.0.0.1", "peers": [] });
+        let settings: Settings = serde_json::from_value(settings).unwrap();
+        let sockets = tcp::sockets(StateFlags::ESTABLISHED | StateFlags::SYN_RECV).unwrap();
+        let socket = sockets.iter().find(|it| it.local() == database).unwrap();
+        assert!(Clients::of(&settings).is_server_busy(socket));
+    }
 
     #[test]
     fn connection_in_use_is_reset_only_after_a_response() {

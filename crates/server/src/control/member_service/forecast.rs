@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use aegis_updates_api::member::Preview;
+use aegis_updates_api::preview::deduct_skipped_waits;
 use aegis_updates_core::base::version::Cluster;
 use aegis_updates_core::decision::forecast::Forecast;
 use aegis_updates_core::plans::spec::{Kind, Spec};
@@ -51,6 +52,10 @@ impl MemberService {
         timeout(CHECK_TIMEOUT, forecast).await.unwrap_or_default()
     }
 
+    pub async fn has_no_peers(&self) -> bool {
+        self.local_host.has_no_peers().await
+    }
+
     pub(super) async fn is_in_memory(&self) -> bool {
         let cache = &self.forecasts.is_in_memory;
         cache
@@ -85,6 +90,7 @@ impl MemberService {
             ))
         });
         let warnings = join_all(requests).await;
+        deduct_skipped_waits(preview, spec, state.head.version);
         preview.cautions.extend(warnings.into_iter().flatten());
     }
 }

@@ -81,6 +81,11 @@ pub trait LocalHost: Send + Sync + 'static {
         Box::pin(ready(Vec::new()))
     }
 
+    /// Returns whether the database is known to replicate to no peer.
+    fn has_no_peers(&self) -> BoxFuture<'_, bool> {
+        Box::pin(ready(false))
+    }
+
     /// Returns whether the database is known to run without a data directory.
     fn is_in_memory(&self) -> BoxFuture<'_, bool> {
         Box::pin(ready(false))

@@ -117,6 +117,7 @@ async fn dispatch(
         wire::HOST_CHECK => handle(&body, |message| member_service.check_release(message)).await,
         wire::DATA_CAUTIONS => handle(&body, async |()| member_service.data_cautions().await).await,
         wire::FORECAST => handle(&body, async |()| member_service.forecast().await).await,
+        wire::NO_PEERS => handle(&body, async |()| member_service.has_no_peers().await).await,
         wire::SOURCES => {
             handle(&body, |aliases| {
                 member_service.sources_towards(from, aliases)

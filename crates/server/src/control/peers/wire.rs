@@ -44,6 +44,8 @@ pub(crate) const FORECAST: &str = "/peer/forecast";
 /// Returns the addresses from which the receiver's host connects to the sender's database. Older
 /// daemons lack it.
 pub(crate) const SOURCES: &str = "/peer/sources";
+/// Returns whether the receiver's database is known to replicate to no peer. Older daemons lack it.
+pub(crate) const NO_PEERS: &str = "/peer/no-peers";
 /// Returns the last lines of the receiver's database log.
 pub const LOG: &str = "/peer/log";
 /// Lists the receiver's data-directory copies.
