@@ -273,7 +273,8 @@ pub fn run_command(world: &mut World, command: &str) -> Result<(), String> {
         }),
         ["release", "unquarantine", version, "--reason", _] => {
             let mut quarantined = world.oracle.state.quarantine.values();
-            let entry = quarantined.find(|quarantined| quarantined.version == version);
+            let entry = quarantined
+                .find(|it| it.version == version || version.parse().ok() == Some(it.sha256));
             let entry = entry.ok_or_else(|| format!("{version} is not in quarantine"))?;
             let sha256 = entry.sha256;
             Command::LiftQuarantine(LiftQuarantine { sha256 })

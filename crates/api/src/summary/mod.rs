@@ -14,6 +14,7 @@ mod plan_progress;
 mod updates;
 mod verdict;
 
+use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::decision::wait_reasons;
 use aegis_updates_core::decision::wait_reasons::Wait;
@@ -114,6 +115,10 @@ pub struct NewestUpdate {
     pub taken_back_by: Option<PlanId>,
     /// Whether the release is quarantined. It cannot be rolled until it is unquarantined.
     pub in_quarantine: bool,
+    /// The SHA-256 to unquarantine, if another build of this version is quarantined. Otherwise null.
+    #[serde(default)]
+    #[schema(value_type = Option<String>)]
+    pub quarantine_sha256: Option<Digest>,
     /// Whether the update ended as `RolledBack` at its first node, which may never have restarted.
     #[serde(default)]
     pub stopped_early: bool,

@@ -9,6 +9,7 @@ use aegis_updates_core::state_machine::commands::plan::roll_back_plan::{
     newest_update, targets_unchecked, unfinished_targets,
 };
 use aegis_updates_core::state_machine::no_return;
+use aegis_updates_core::state_machine::quarantine::distinguishing_digest;
 use aegis_updates_core::state_machine::state::State;
 
 use super::{NewestUpdate, UnstartedUpdate};
@@ -40,7 +41,10 @@ impl UnstartedUpdate {
 /// `rollback` acts on this update by default, so an earlier one must have no node left to roll back.
 pub(super) fn update_to_report(state: &State) -> Option<&Plan> {
     let newest = newest_update(state)?;
-    let is_undone = |update: &Plan| unfinished_targets(state, update).is_empty();
+    // An irreversible update has no unfinished targets, even while nodes run it.
+    let is_undone = |update: &Plan| {
+        unfinished_targets(state, update).is_empty() && targets_unchecked(state, update).is_empty()
+    };
     let later_plans = state
         .plans
         .values()
@@ -99,9 +103,7 @@ impl NewestUpdate {
             from: wait_reasons::previous_versions(plan),
             to: wait_reasons::target_versions(plan),
             by: actor_name(&plan.creator).to_owned(),
-            detail: taken_back_by
-                .and_then(wait_reasons::plan_detail)
-                .or_else(|| wait_reasons::plan_detail(plan)),
+            detail: wait_reasons::plan_detail(taken_back_by.unwrap_or(plan)),
             ended_ms_ago: taken_back_by
                 .filter(|_| !past_no_return)
                 .unwrap_or(plan)
@@ -115,6 +117,10 @@ impl NewestUpdate {
             taken_back_by: taken_back_by
                 .map(|plan| plan.id)
                 .or(is_rolled_back.then_some(plan.id)),
+            quarantine_sha256: plan
+                .release
+                .as_ref()
+                .and_then(|release| distinguishing_digest(state, release)),
             in_quarantine: plan
                 .release
                 .as_ref()

@@ -91,10 +91,7 @@ pub(super) fn headline(
         Verdict::Starting => {
             format!("{reachable} of {count} daemons have reported; check again in a few seconds")
         }
-        Verdict::Attention => inputs
-            .waits
-            .first()
-            .map_or_else(String::new, format_wait_with_age),
+        Verdict::Attention => attention_headline(inputs, nodes.len()),
         Verdict::Maintenance => {
             let plan = state.active_plan();
             plan.map_or_else(String::new, |plan| {
@@ -131,6 +128,26 @@ pub(super) fn headline(
                 _ => format!("{count} nodes on {}", versions.join(", ")),
             }
         }
+    }
+}
+
+/// Describes the most urgent wait. If that is one of several unhealthy databases, their number comes first.
+fn attention_headline(inputs: &SummaryInputs, node_count: usize) -> String {
+    let Some(wait) = inputs.waits.first() else {
+        return String::new();
+    };
+    let first = format_wait_with_age(wait);
+    let reachable = inputs.hosts.values().filter(|host| host.reachable);
+    let unhealthy = reachable
+        .filter_map(|host| host.sample.as_ref())
+        .filter(|sample| !sample.healthy && !sample.is_health_unknown)
+        .count();
+    if unhealthy < 2 || wait.code != "database_down" {
+        first
+    } else if unhealthy == node_count {
+        format!("all {node_count} databases are unhealthy; {first}")
+    } else {
+        format!("{unhealthy} of {node_count} databases are unhealthy; {first}")
     }
 }
 

@@ -62,7 +62,8 @@ impl fmt::Display for LostData {
             None if is_writes => "some replicated writes".to_owned(),
             Some(1) => format!("1 record of {model}"),
             Some(records) => format!("{records} records of {model}"),
-            None => format!("an unknown amount of {model}"),
+            None if model == "vault" => "an unknown number of vault secrets".to_owned(),
+            None => format!("an unknown number of records of {model}"),
         };
         f.write_str(&match self.cause {
             LossCause::Restart => format!("a restart lost {amount}"),

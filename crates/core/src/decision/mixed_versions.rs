@@ -17,9 +17,10 @@ use crate::plans::spec::{Binary, Release};
 use crate::plans::version::{is_older, is_same};
 use crate::releases::quarantine::Quarantine;
 use crate::state_machine::commands::plan::roll_back_plan::{
-    failed_rollback_target, unfinished_targets,
+    failed_rollback_target, newest_update, unfinished_targets,
 };
 use crate::state_machine::no_return;
+use crate::state_machine::quarantine::distinguishing_digest;
 use crate::state_machine::restart::version_of;
 use crate::state_machine::state::State;
 
@@ -77,7 +78,10 @@ pub(crate) fn suggest(
             }
             let mut plans = state.plans.values().rev();
             let attempt = plans.find(|other| other.rolls_back == Some(plan.id));
-            if rollback_failed(attempt.unwrap_or(*plan)).is_some() {
+            let attempt = attempt.unwrap_or(*plan);
+            // After a later update, the rollback would cover other nodes than the one that failed.
+            let was_continued = newest_update(state).is_some_and(|newest| newest.id > attempt.id);
+            if !was_continued && rollback_failed(attempt).is_some() {
                 candidate.2.when = format!("to retry the failed rollback to {}", candidate.1);
             }
             candidates.push(candidate);
@@ -207,9 +211,11 @@ fn roll_forward_remedy(
     };
     // A quarantined release is blocked until an operator allows it again.
     if state.quarantine.contains_key(&release.sha256) {
+        let build = distinguishing_digest(state, release)
+            .map_or_else(|| version.to_string(), |digest| digest.to_string());
         let help = Help {
             when: format!("to allow {version} to be rolled again"),
-            command: format!("aegis-updates release unquarantine {version} --reason TEXT"),
+            command: format!("aegis-updates release unquarantine {build} --reason TEXT"),
         };
         return (rank, version.to_string(), help);
     }

@@ -36,9 +36,11 @@ pub fn check(state: &State, plan: &Plan) -> Result<(), Refusal> {
     let same_release = state.plans.values().filter(|other| {
         plan.status.is_final() && other.release.as_ref().map(|release| release.sha256) == release
     });
+    // Name the newest plan, because the database backups of an earlier one cannot be restored.
     match same_release
         .chain([plan])
-        .find(|plan| plan.past_point_of_no_return)
+        .filter(|plan| plan.past_point_of_no_return)
+        .max_by_key(|plan| plan.id)
     {
         Some(passed_plan) => Err(Refusal::PastNoReturn {
             plan: passed_plan.id,

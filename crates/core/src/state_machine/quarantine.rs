@@ -15,6 +15,7 @@ use crate::journal::fact::Fact;
 use crate::plans::plan::Plan;
 use crate::plans::progress::Status;
 use crate::plans::spec::Release;
+use crate::plans::version::is_same;
 use crate::releases::quarantine::{Cause, Quarantine, Revocation};
 
 /// Returns an error if the release is quarantined or revoked.
@@ -26,8 +27,23 @@ pub fn check(state: &State, release: &Release) -> Result<(), Refusal> {
     Err(if existing.is_revoked() {
         Refusal::Revoked { version, why }
     } else {
+        let why = match distinguishing_digest(state, release) {
+            Some(digest) => format!(
+                "{why}; another build of {version} is quarantined too, so to unquarantine this one, replace the version with {digest}"
+            ),
+            None => why,
+        };
         Refusal::Quarantined { version, why }
     })
+}
+
+/// Returns the release's digest if `release unquarantine VERSION` could select another build.
+pub fn distinguishing_digest(state: &State, release: &Release) -> Option<Digest> {
+    let version = release.version.to_string();
+    let mut entries = state.quarantine.values();
+    entries
+        .any(|it| it.sha256 != release.sha256 && is_same(&it.version, &version))
+        .then_some(release.sha256)
 }
 
 /// Quarantines a release, and returns whether anything changed.

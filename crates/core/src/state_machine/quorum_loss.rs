@@ -7,6 +7,7 @@ use super::state::State;
 use super::transitions::transition_plan;
 use crate::base::duration::format_duration;
 use crate::base::ids::PlanId;
+use crate::base::version::Cluster;
 use crate::journal::fact::Fact;
 use crate::plans::plan::{Direction, Scope, Status};
 use crate::plans::spec::Kind;
@@ -89,10 +90,11 @@ pub fn check_commit_gap(
         return Ok(());
     }
     for plan in state.active_plan_ids() {
-        let cause = format!(
-            "voters had no quorum: {gap_description} for {}",
-            format_duration(gap_ms)
-        );
+        let mut cause = format!("{gap_description} for {}", format_duration(gap_ms));
+        // The cause is stored, so released cluster versions keep their wording.
+        if state.head.version < Cluster::FIFTH {
+            cause.insert_str(0, "voters had no quorum: ");
+        }
         handle_quorum_loss(state, context, plan, cause)?;
     }
     Ok(())

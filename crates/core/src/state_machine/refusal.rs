@@ -272,7 +272,7 @@ refusals! {
     #[error("the repository metadata is too large: {size} bytes (the limit is {limit})")]
     MetadataTooLarge { size: usize, limit: usize } = "metadata_too_large", Unprocessable, Client,
         "remove old releases from the repository";
-    #[error("release {version} is quarantined: {why}")]
+    #[error("this build of {version} is quarantined: {why}")]
     Quarantined { version: String, why: String } = "quarantined", Unprocessable, Client,
         "if the cause is fixed, run `aegis-updates release unquarantine {version} --reason TEXT` and try again";
     #[error("release {version} cannot be rolled: {why}")]

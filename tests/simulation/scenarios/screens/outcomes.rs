@@ -1,10 +1,17 @@
 //! Tests of the messages for outcomes that the golden screens do not show.
 
 use aegis_updates_api::plan::NodeStatus;
+use aegis_updates_api::preview::deduct_skipped_waits;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::version::Cluster;
 use aegis_updates_core::data::status::{LossCause, LostData};
 use aegis_updates_core::decision::attention::pending_plan_wait;
+use aegis_updates_core::decision::wait_reasons::database_down;
+use aegis_updates_core::plans::balancer_waits::BalancerWait;
 use aegis_updates_core::plans::data_policy::REVIEW_PAUSE;
 use aegis_updates_core::releases::quarantine::Cause;
+use aegis_updates_core::state_machine::no_return;
+use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::State;
 
 use super::*;
@@ -119,6 +126,129 @@ fn later_rollback_replaces_an_older_failure() {
     run_for(&mut world, 3_000);
     let text = screen(&summary(&world, true), false).join("\n");
     assert!(text.contains("1.1.0 was rolled back by p-3"), "{text}");
+
+    // The update's own reason does not explain an operator's rollback.
+    let plan = leader_state(&mut world).plans.get_mut(&PlanId(1)).unwrap();
+    plan.detail = Some("n3 was skipped".to_owned());
+    assert_eq!(summary(&world, true).newest_update.unwrap().detail, None);
+
+    // An irreversible update that a node still runs stays the default of `rollback`.
+    let state = leader_state(&mut world);
+    let plan = state.plans.get_mut(&PlanId(2)).unwrap();
+    plan.past_point_of_no_return = true;
+    let digest = plan.release.as_ref().map(|release| release.sha256);
+    state
+        .nodes
+        .get_mut(&"n2".parse().unwrap())
+        .unwrap()
+        .database
+        .digest = digest;
+    assert_eq!(summary(&world, true).newest_update.unwrap().plan, PlanId(2));
+}
+
+#[test]
+fn refused_rollback_names_the_newest_irreversible_plan() {
+    let mut state = rolled_back().oracle.state.clone();
+    let first = state.plans.get_mut(&PlanId(1)).unwrap();
+    first.past_point_of_no_return = true;
+    let mut again = first.clone();
+    again.id = PlanId(3);
+    state.plans.insert(again);
+    for plan in state.plans.values() {
+        let refusal = Refusal::PastNoReturn { plan: PlanId(3) };
+        assert_eq!(no_return::check(&state, plan), Err(refusal));
+    }
+}
+
+#[test]
+fn one_of_two_quarantined_builds_is_named_by_its_digest() {
+    let mut world = rolled_back();
+    let quarantine = &mut leader_state(&mut world).quarantine;
+    let mut other = quarantine.values().next().unwrap().clone();
+    let digest = std::mem::replace(&mut other.sha256, Digest::of(b"another build"));
+    quarantine.insert(other);
+    let text = screen(&summary(&world, true), false).join("\n");
+    assert!(text.contains(&format!("unquarantine {digest} ")), "{text}");
+}
+
+#[test]
+fn headline_counts_the_unhealthy_databases() {
+    let world = rolled_back();
+    let view = world.view(world.log.leader.unwrap());
+    let state_read = StateRead {
+        state: Arc::new(world.oracle.state.clone()),
+        stale_ms: None,
+    };
+    for (down, expected) in [
+        (1, "the database on n1"),
+        (2, "2 of 3 databases"),
+        (3, "all 3 databases"),
+    ] {
+        let hosts = view.hosts.clone().into_iter().enumerate();
+        let hosts = hosts.map(|(index, (name, host))| {
+            let mut host = HostView::from(host);
+            host.sample.as_mut().unwrap().healthy = index >= down;
+            (name, host)
+        });
+        let inputs = SummaryInputs {
+            cluster: "c".to_owned(),
+            hosts: hosts.collect(),
+            waits: vec![database_down(&"n1".parse().unwrap(), "no response")],
+            has_leader: true,
+            peer_error: None,
+            wall_ms: 0,
+        };
+        let headline = Summary::new(&state_read, inputs).headline;
+        assert!(headline.starts_with(expected), "{headline}");
+    }
+}
+
+#[test]
+fn uncounted_loss_of_the_vault_names_secrets() {
+    let loss = LostData {
+        model: "vault".to_owned(),
+        records: None,
+        cause: LossCause::Restart,
+    };
+    assert_eq!(
+        loss.to_string(),
+        "a restart lost an unknown number of vault secrets"
+    );
+}
+
+#[test]
+fn estimate_omits_only_the_waits_that_hosts_skip() {
+    let world = rolled_back();
+    let (state, view) = (&world.oracle.state, world.view(world.log.leader.unwrap()));
+    let deadlines = Strategy::default().deadlines;
+    let (grace, settle) = (deadlines.drain_grace.0, deadlines.ready_settle.0);
+    for (direct_hosts, kept, version, saved_ms) in [
+        (3, None, Cluster::FIFTH, 3 * (grace + settle)),
+        (1, None, Cluster::FIFTH, grace + settle),
+        (
+            3,
+            Some(BalancerWait::DrainGrace),
+            Cluster::FIFTH,
+            3 * settle,
+        ),
+        (3, None, Cluster::FOURTH, 0),
+    ] {
+        let spec = Spec {
+            release: None,
+            drain_ms: None,
+            nodes: None,
+            strategy: Strategy::default(),
+            data: Default::default(),
+            kept_waits: kept.into_iter().collect(),
+        };
+        let mut preview = predict(state, &view, &spec);
+        for node in preview.waves.iter_mut().flatten().take(direct_hosts) {
+            node.forecast.skips_balancer_waits = true;
+        }
+        let full_ms = preview.takes_ms;
+        deduct_skipped_waits(&mut preview, &spec, version);
+        assert_eq!(full_ms - preview.takes_ms, saved_ms);
+    }
 }
 
 #[test]

@@ -165,9 +165,13 @@ pub async fn run(session: &Session, Verbs::Release(verb): Verbs) -> CommandResul
         }
         ReleaseVerb::Unquarantine { version } => {
             client.unquarantine_release(&version).await?;
-            note!(
-                "removed {version} from quarantine; to roll it, run `aegis-updates roll {version}`"
-            );
+            if version.parse::<Digest>().is_ok() {
+                note!("removed {version} from quarantine");
+            } else {
+                note!(
+                    "removed {version} from quarantine; to roll it, run `aegis-updates roll {version}`"
+                );
+            }
         }
         ReleaseVerb::Make(verb) => {
             let result = run_publisher_command(verb, session.globals.reason.as_deref()).await;

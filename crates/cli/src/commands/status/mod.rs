@@ -325,7 +325,7 @@ fn last_update_lines(update: &NewestUpdate, waits: &[Wait], is_idle: bool) -> Ve
 
 /// Reports the quarantine of the update's release, unless a wait already offers to lift it.
 pub(crate) fn quarantine_notice(update: &NewestUpdate, waits: &[Wait]) -> Vec<String> {
-    let command = format!(" release unquarantine {} ", update.to);
+    let command = unquarantine_command(update);
     let mut remedies = waits.iter().flat_map(|wait| &wait.help);
     if remedies.any(|help| help.command.contains(&command)) {
         return Vec::new();
@@ -333,13 +333,19 @@ pub(crate) fn quarantine_notice(update: &NewestUpdate, waits: &[Wait]) -> Vec<St
     let_in(update)
 }
 
+fn unquarantine_command(update: &NewestUpdate) -> String {
+    let digest = update.quarantine_sha256.map(|digest| digest.to_string());
+    let build = digest.as_ref().unwrap_or(&update.to);
+    format!("aegis-updates release unquarantine {build} --reason TEXT")
+}
+
 /// Returns the command that lifts the quarantine, if the update's release is quarantined.
 pub fn let_in(update: &NewestUpdate) -> Vec<String> {
     let to = &update.to;
     if update.in_quarantine {
         vec![
-            format!("{to} is quarantined. To allow it to be rolled again, run:"),
-            format!("    aegis-updates release unquarantine {to} --reason TEXT"),
+            format!("That build of {to} is quarantined. To allow it to be rolled again, run:"),
+            format!("    {}", unquarantine_command(update)),
         ]
     } else {
         Vec::new()

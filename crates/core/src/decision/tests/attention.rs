@@ -18,7 +18,7 @@ use crate::plans::plan::{Direction, Status};
 use crate::plans::progress::{self, Step};
 use crate::plans::spec::{Binary, Kind};
 use crate::plans::strategy::OnNodeFailure;
-use crate::state_machine::commands::Command;
+use crate::state_machine::commands::{Command, Tick};
 
 fn explain_waits(fixture: &Fixture) -> Vec<Wait> {
     explain(&fixture.state, &fixture.view)
@@ -435,6 +435,30 @@ fn failed_rollback_is_explained_and_not_offered_unchanged() {
             .any(|help| help.when.starts_with("to retry the failed rollback")),
         "{mixed:?}"
     );
+
+    let mut continued = fixture.plan().clone();
+    continued.id.0 += 2;
+    continued.nodes = [(name(2), fixture.progress(2).clone())]
+        .into_iter()
+        .collect();
+    fixture.state.plans.insert(continued);
+    let mixed = single_wait(&fixture);
+    let offer = mixed
+        .help
+        .iter()
+        .find(|it| it.command.contains("rollback p-1"));
+    assert!(offer.unwrap().when.starts_with("to roll back"), "{mixed:?}");
+}
+
+#[test]
+fn quorum_loss_is_stated_once_from_version_5() {
+    for (version, mentions) in [(Cluster::FOURTH, 2), (Cluster::FIFTH, 1)] {
+        let mut fixture = Fixture::with_nodes(3);
+        fixture.state.head.version = version;
+        fixture.commit(Command::Tick(Tick::after(60_000)));
+        let detail = plan_detail(fixture.plan()).unwrap();
+        assert_eq!(detail.matches("quorum").count(), mentions, "{detail}");
+    }
 }
 
 #[test]
