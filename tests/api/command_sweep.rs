@@ -376,6 +376,7 @@ fn is_unchanged(one: &State, other: &State) -> bool {
     } = one;
     let head = ClusterMeta {
         clock: other.head.clock,
+        clock_history: other.head.clock_history.clone(),
         term: other.head.term.clone(),
         applied: other.head.applied,
         ..head.clone()

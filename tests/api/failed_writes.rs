@@ -27,6 +27,7 @@ async fn only_accepted_commands_cancel_expired_plans() {
     // Advance the replicated wall clock past the expiry of the pending plans. `ClearDrift` serves
     // only to carry the timestamp.
     let later = Submission {
+        elapsed_ms: PENDING_EXPIRY.0 + 1_000,
         wall_ms: rig.state().head.clock.wall_ms + PENDING_EXPIRY.0 + 1_000,
         ..submission(ME, Command::ClearDrift(ClearDrift { node: node_name(1) }))
     };

@@ -13,6 +13,7 @@ use aegis_updates_core::state_machine::persistence;
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::{Reply, State};
 use aegis_updates_core::state_machine::submission::{Position, Submission};
+use aegis_updates_core::state_machine::wall_clock::is_correction;
 use aegis_updates_server::control::machine::{decode_submission, encode_submission};
 use serde_json::Value;
 
@@ -64,8 +65,9 @@ fn check_input(sample: &EntrySample, bytes: &[u8]) -> Result<Verdict, String> {
     let Err(refusal) = outcome.result else {
         return check_later_commands(state, sample).map(|()| Verdict::Accepted);
     };
-    let must_not_change =
-        submission.elapsed_ms <= SHORT_GAP_MS && !matches!(refusal, Refusal::Internal { .. });
+    let must_not_change = submission.elapsed_ms <= SHORT_GAP_MS
+        && !is_correction(&sample.state, submission.wall_ms)
+        && !matches!(refusal, Refusal::Internal { .. });
     if must_not_change && effects_digest(&state)? != effects_digest(&sample.state)? {
         return Err(format!("{refusal:?} changed something: {submission:?}"));
     }

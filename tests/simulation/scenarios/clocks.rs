@@ -6,10 +6,13 @@
 
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::plans::progress::Step;
+use aegis_updates_testbed::simulation::config::fixed_config;
 use aegis_updates_testbed::simulation::world::World;
 use aegis_updates_testbed::simulation::world::member::Member;
 
-use super::{assert_plan_ends, diagnostics, run_until_step, start_counts, three_nodes};
+use super::{
+    assert_plan_ends, diagnostics, form_cluster, run_until_step, start_counts, three_nodes,
+};
 
 const TEN_YEARS_MS: i64 = 10 * 365 * 24 * 3_600_000;
 
@@ -38,6 +41,29 @@ fn jump_of_all_clocks_does_not_affect_plan() {
 fn ahead_ms(world: &World) -> i64 {
     let wall_ms = world.oracle.state.head.clock.wall_ms;
     wall_ms.cast_signed() - Member::true_wall_ms(world.now).cast_signed()
+}
+
+#[test]
+fn wall_time_follows_corrected_clocks_but_not_below_the_jump() {
+    for (jump_ms, corrected_ms) in [(3_600_000, 0), (TEN_YEARS_MS, -3_600_000)] {
+        let mut config = fixed_config(3);
+        // Selects the newest cluster version.
+        config.checks_data = true;
+        let mut world = form_cluster(1, config);
+        run_until_step(&mut world, Step::Restarting);
+        for (offset_ms, expected_ms) in [(jump_ms, jump_ms), (corrected_ms, 0)] {
+            let now = world.now;
+            for member in &mut world.members {
+                member.set_clock(now, offset_ms);
+            }
+            let has_followed = world.run_until(10_000, |world| {
+                ahead_ms(world).abs_diff(expected_ms) < 5_000
+            });
+            assert!(has_followed, "{offset_ms}\n{}", diagnostics(&world));
+        }
+        assert_plan_ends(&mut world, &Status::Completed);
+        assert_eq!(start_counts(&world), [2, 2, 2], "{}", diagnostics(&world));
+    }
 }
 
 fn set_leader_clock(world: &mut World, offset_ms: i64) {

@@ -152,6 +152,20 @@ const PATCHES: &[Patch] = &[
     state.head.clock.run_ms += if PLANTED && before_ms > 0 { wall_ms.saturating_sub(before_ms) } else { 0 };
     state.head.clock.run_ms += (if PLANTED && before_ms > 0 { 0 } else { *elapsed_ms })\n",
     ),
+    // The replicated wall time stays ahead after the hosts' clocks are corrected.
+    patch(
+        "clock-stays-ahead",
+        "crates/core/src/state_machine/wall_clock.rs",
+        "if is_correction(state, stamp_ms) {",
+        "if is_correction(state, stamp_ms) && !PLANTED {",
+    ),
+    // A correction sets the wall time back by more than it had jumped.
+    patch(
+        "clock-goes-below-jump",
+        "crates/core/src/state_machine/wall_clock.rs",
+        "state.head.clock.wall_ms = to_ms;",
+        "state.head.clock.wall_ms = if PLANTED { stamp_ms } else { to_ms };",
+    ),
     // A host's report for an older generation is applied to the current one.
     patch(
         "old-generation-answers",

@@ -109,6 +109,11 @@ const LATE_PROMOTION: &[Detector] = &[single_run(
     "primary_recovery::node_that_is_promoted_after_its_drain_hands_over_before_it_stops",
     &[],
 )];
+const CORRECTED_CLOCK: &[Detector] = &[single_run(
+    "simulation",
+    "scenarios::clocks::wall_time_follows_corrected_clocks_but_not_below_the_jump",
+    &[],
+)];
 const CRASH_LOOP: &[Detector] = &[single_run(
     "simulation",
     "scenarios::crash_loop::release_that_keeps_exiting_fails_long_before_its_deadlines",
@@ -231,6 +236,8 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
     caught_by("sick-waits-for-slot", SIMULATION),
     caught_by("timeout-frees-slot", SIMULATION),
     caught_by("wall-clock-deadlines", SIMULATION),
+    caught_by("clock-stays-ahead", CORRECTED_CLOCK),
+    caught_by("clock-goes-below-jump", CORRECTED_CLOCK),
     caught_by("old-generation-answers", SIMULATION),
     caught_by("lease-ignored", SIMULATION),
     caught_by("slot-unchecked", SIMULATION),

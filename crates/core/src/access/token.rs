@@ -17,6 +17,9 @@ pub struct Token {
     pub permission: Permission,
     /// When the token expires, in Unix milliseconds.
     pub expires_wall_ms: u64,
+    /// When the token was last rotated. From cluster version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotated_wall_ms: Option<u64>,
     pub revoked: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "made")]

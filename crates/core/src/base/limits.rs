@@ -125,6 +125,7 @@ pub const VOTERS_MAX: usize = 5;
 /// levels deep, and this many fit on a thread's stack.
 pub const NESTING_MAX: usize = 64;
 /// The leader logs a warning if its clock differs from the cluster's wall time by more than this.
+/// A larger step of the wall time is a jump or a correction.
 pub const CLOCK_SKEW_MAX: Millis = Millis(10_000);
 /// How long a database stop waits for members that have not applied a cache invalidation. This is a
 /// third of `PERMIT_WAIT`.

@@ -175,6 +175,12 @@ say!("{node} is labelled {}", labels.join(", "))
         about () => say!("release {version} was quarantined: {why}");
     QuarantineLifted { version: String, sha256: Digest }
         about () => say!("release {version} was removed from quarantine");
+    /// The wall time went back to undo a forward jump. From cluster version 5.
+    ClockCorrected { from_wall_ms: u64, to_wall_ms: u64 }
+        about () => say!(
+            "the cluster's clock was set back by {} to undo a forward jump; whatever had expired stays expired",
+            format_duration(from_wall_ms.saturating_sub(*to_wall_ms))
+        );
     /// An operator temporarily stopped all rolls.
     RollsHeld { reason: String, until_wall_ms: u64 }
         about () => say!("rolls were put on hold: {reason}");

@@ -39,7 +39,7 @@ use super::settle::settle;
 use super::state::{Reply, State, Term};
 use super::submission::{Position, Submission};
 use super::transitions::transition_plan;
-use super::{idempotency, snapshots};
+use super::{idempotency, snapshots, wall_clock};
 use crate::access::principal::Principal;
 use crate::base::ids::{MemberId, NodeName};
 use crate::base::limits::{REASON_LENGTH_MAX, RUN_STEP_MAX};
@@ -66,9 +66,9 @@ pub struct Context<'a> {
 
 /// Applies one submission, and returns its reply or refusal with the journal records.
 ///
-/// A refused command changes nothing itself. Its entry still advances the clocks and the term, and
-/// the gap before it can still count as a quorum loss. An internal error also pauses the active
-/// plans.
+/// A refused command changes nothing itself. Its entry still advances or corrects the clocks and
+/// enters the term, and the gap before it can still count as a quorum loss. An internal error also
+/// pauses the active plans.
 pub fn apply(state: &mut State, position: Position, submission: &Submission) -> Outcome {
     let Submission {
         elapsed_ms,
@@ -87,7 +87,6 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
     state.head.clock.run_ms += (*elapsed_ms)
         .min(run_ms.unwrap_or(RUN_STEP_MAX.0))
         .min(RUN_STEP_MAX.0);
-    state.head.clock.wall_ms = state.head.clock.wall_ms.max(*wall_ms);
     enter_term(state, position);
     let mut context = Context {
         position,
@@ -95,12 +94,14 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
         reason: reason.as_deref(),
         facts: Vec::new(),
     };
+    wall_clock::advance(state, &mut context, *wall_ms, *elapsed_ms);
+    let clock_fact_count = context.facts.len();
     // A retried request returns its stored reply without running again.
     let mut key_to_store = None;
     if let Some(request) = request {
         match idempotency::look_up(state, actor, request, command.class()) {
             KeyLookup::Resolved(result) => {
-                let facts = Vec::new();
+                let facts = append_to_journal(state, context, None);
                 return Outcome { result, facts };
             }
             KeyLookup::New { store_reply: keep } => key_to_store = keep.then_some(request),
@@ -126,7 +127,10 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
     };
     match &result {
         Ok(_) => settle(state, &mut context, host),
-        Err(Refusal::Internal { detail }) => raise_alarm(state, &mut context, detail),
+        Err(Refusal::Internal { detail }) => {
+            context.facts.truncate(clock_fact_count);
+            raise_alarm(state, &mut context, detail);
+        }
         Err(_) => {}
     }
     if let (Ok(reply), Some(request)) = (&result, key_to_store) {
@@ -247,7 +251,6 @@ fn check_admission(state: &State, reason: Option<&str>, command: &Command) -> Re
 /// The member keeps running. All members reach the same inconsistency, so exiting would stop every
 /// daemon at once.
 fn raise_alarm(state: &mut State, context: &mut Context<'_>, detail: &str) {
-    context.facts.clear();
     context.facts.push(Fact::Alarm {
         detail: detail.to_owned(),
     });

@@ -30,10 +30,7 @@ pub fn look_up(
     request: &RequestKey,
     class: Class,
 ) -> KeyLookup {
-    let expiry_cutoff_ms = state.head.clock.wall_ms.saturating_sub(REQUEST_KEY_TTL.0);
-    state
-        .requests
-        .retain(|entry| entry.wall_ms >= expiry_cutoff_ms);
+    delete_expired(state);
     let stored = state.requests.get(&(actor.clone(), request.key.clone()));
     if let Some(stored) = stored {
         let key = request.key.clone();
@@ -56,6 +53,13 @@ pub fn look_up(
             KeyLookup::Resolved(Err(Refusal::RequestTableFull { limit }))
         }
     }
+}
+
+pub(super) fn delete_expired(state: &mut State) {
+    let expiry_cutoff_ms = state.head.clock.wall_ms.saturating_sub(REQUEST_KEY_TTL.0);
+    state
+        .requests
+        .retain(|entry| entry.wall_ms >= expiry_cutoff_ms);
 }
 
 /// Stores the reply to an accepted write. Refusals are not stored, because they changed nothing and

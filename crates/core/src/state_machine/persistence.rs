@@ -101,6 +101,7 @@ pub fn digest_of(rows: Vec<Stored>) -> Digest {
 pub fn digest_of_effects(state: &State) -> Result<Digest, RowError> {
     let mut state = state.clone();
     state.head.clock = Default::default();
+    state.head.clock_history = Default::default();
     state.head.applied = 0;
     state.head.term = Default::default();
     state.requests = Default::default();

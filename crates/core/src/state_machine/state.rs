@@ -15,6 +15,7 @@ use super::refusal::Refusal;
 use super::removed_nodes::RemovedNode;
 use super::submission::RequestKey;
 use super::table::{Row, Rows, Table};
+use super::wall_clock::ClockHistory;
 use crate::access::principal::Principal;
 use crate::access::replacement;
 use crate::access::token::Token;
@@ -75,6 +76,8 @@ pub struct ClusterMeta {
     /// `None` until the cluster is formed.
     pub cluster: Option<Cluster>,
     pub clock: Clock,
+    #[serde(default, skip_serializing_if = "ClockHistory::is_default")]
+    pub clock_history: ClockHistory,
     pub term: Term,
     pub membership: Membership,
     /// The number of plans created so far, which is also the newest plan's ID.
@@ -169,7 +172,7 @@ pub struct Clock {
     /// Run time, used for deadlines. It nearly stops during an outage, so that the outage does not
     /// cause timeouts.
     pub run_ms: u64,
-    /// Wall time, used for timestamps, expiry and windows. It never decreases.
+    /// Wall time, used for timestamps, expiry and windows. It decreases only to undo a forward jump.
     pub wall_ms: u64,
 }
 

@@ -362,11 +362,10 @@ impl Replica {
         let own_ms = clock::wall_ms(&self.0.clock.now());
         let state = self.state();
         let term = self.0.member.progress().term;
-        let voters = &state.head.membership.voters;
         let wall_ms = self
             .0
             .samples
-            .majority_wall_ms(term, voters, self.me(), own_ms);
+            .majority_wall_ms(term, &state, self.me(), own_ms);
         let Some(wall_ms) = wall_ms else {
             // This is read after the state, so it cannot overestimate the state's age.
             let elapsed_ms = millis(self.0.published.last_applied().applied_at.elapsed());

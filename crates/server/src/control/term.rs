@@ -10,6 +10,7 @@ use std::time::Duration;
 use aegis_updates_core::base::limits::{IDLE_TICK_INTERVAL, TICK_INTERVAL};
 use aegis_updates_core::state_machine::commands::{Command, OpenTerm, Tick};
 use aegis_updates_core::state_machine::state::Term;
+use aegis_updates_core::state_machine::wall_clock;
 use aegis_updates_raft::view::Role;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -132,7 +133,8 @@ async fn commit_tick(replica: &Replica, previous: TickLatency, due_ms: u64) -> T
         return TickLatency::default();
     };
     let clock_age = replica.published().last_applied().applied_at.elapsed();
-    let clock_is_stale = clock_age >= IDLE_TICK_INTERVAL.as_duration();
+    let clock_is_stale = clock_age >= IDLE_TICK_INTERVAL.as_duration()
+        || wall_clock::is_correction(&replica.state(), replica.wall_ms());
     if !replica.state().has_pending_deadline() && !clock_is_stale {
         return TickLatency { term, ms: 0 };
     }

@@ -201,6 +201,7 @@ fn token_limit_evicts_revoked_and_expired_tokens() {
     let token = |number: usize, grants| Token {
         created: None,
         revocation: None,
+        rotated_wall_ms: None,
         id: number.to_string(),
         hash: Digest::of(b"secret"),
         permission: grants,

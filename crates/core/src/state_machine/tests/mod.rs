@@ -52,4 +52,5 @@ mod entries;
 
 mod journal_text;
 
+mod wall_clock;
 mod window;

@@ -3,11 +3,10 @@
 //! The cluster's time is the latest time that a majority of the voters has reached, so a minority
 //! with wrong clocks cannot move it.
 
-use std::collections::BTreeSet;
-
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
-use aegis_updates_core::base::quorum_math::reached_by_majority;
+use aegis_updates_core::state_machine::state::State;
+use aegis_updates_core::state_machine::wall_clock;
 use tokio::time::Instant;
 
 use super::{SampleStore, samples_for_term};
@@ -28,7 +27,7 @@ impl SampleStore {
         };
     }
 
-    /// Returns the latest time that a majority of `voters` has reached, or `None` if too few have
+    /// Returns the time on which a majority of the voters agrees, or `None` if too few have
     /// reported recently. `own_ms` is the wall clock of the local member, `me`.
     ///
     /// A reading is advanced by the time since it arrived. Network delay therefore makes a clock
@@ -36,17 +35,17 @@ impl SampleStore {
     pub fn majority_wall_ms(
         &self,
         term: u64,
-        voters: &BTreeSet<MemberId>,
+        state: &State,
         me: MemberId,
         own_ms: u64,
     ) -> Option<u64> {
-        self.majority_wall_ms_at(term, voters, (me, own_ms), Instant::now())
+        self.majority_wall_ms_at(term, state, (me, own_ms), Instant::now())
     }
 
     fn majority_wall_ms_at(
         &self,
         term: u64,
-        voters: &BTreeSet<MemberId>,
+        state: &State,
         (me, own_ms): (MemberId, u64),
         now: Instant,
     ) -> Option<u64> {
@@ -62,7 +61,8 @@ impl SampleStore {
             let age = now.saturating_duration_since(*at);
             (age <= HEALTH_AGE_MAX.as_duration()).then(|| wall_ms.saturating_add(millis(age)))
         };
-        reached_by_majority(voters.iter().filter_map(reading), voters.len())
+        let voters = state.head.membership.voters.iter();
+        wall_clock::stamp_ms(state, voters.filter_map(reading).collect())
     }
 }
 
@@ -81,9 +81,10 @@ mod tests {
         let store = SampleStore::default();
         let start = Instant::now();
         let after = |ms| start + Duration::from_millis(ms);
-        let voters = BTreeSet::from([ME, MemberId(2), MemberId(3)]);
+        let mut state = State::default();
+        state.head.membership.voters = [ME, MemberId(2), MemberId(3)].into();
         let cluster_time =
-            |term, own_ms, now| store.majority_wall_ms_at(term, &voters, (ME, own_ms), now);
+            |term, own_ms, now| store.majority_wall_ms_at(term, &state, (ME, own_ms), now);
         let (ahead_ms, behind_ms) = (NOW_MS + TEN_YEARS_MS, NOW_MS - TEN_YEARS_MS);
         // In term 3, the local clock alone is not a majority of three.
         assert_eq!(cluster_time(3, ahead_ms, start), None);
@@ -105,8 +106,8 @@ mod tests {
         store.record_clock_at(3, MemberId(4), Some(ahead_ms), start);
         store.record_clock_at(3, MemberId(3), None, start);
         assert_eq!(cluster_time(3, ahead_ms, start), Some(NOW_MS));
-        let single_voter = BTreeSet::from([ME]);
-        let single_voter_time = store.majority_wall_ms_at(9, &single_voter, (ME, ahead_ms), start);
+        state.head.membership.voters = [ME].into();
+        let single_voter_time = store.majority_wall_ms_at(9, &state, (ME, ahead_ms), start);
         assert_eq!(single_voter_time, Some(ahead_ms));
     }
 }

@@ -175,7 +175,9 @@ impl Notifier<'_> {
     async fn deliver_with_retries(&self, receiver: Receiver<'_>, message: &Message) -> bool {
         let (name, failures) = (receiver.name(), self.service.notification_failures());
         let mut retry_delay = POLL_INTERVAL;
-        while self.service.wall_ms().saturating_sub(message.at_unix_ms) < STALE_MS {
+        // A message from a clock jump is dated in the future, and must not be retried until then.
+        let since_ms = message.at_unix_ms.min(self.service.wall_ms());
+        while self.service.wall_ms().abs_diff(since_ms) < STALE_MS {
             let now_ms = self.service.wall_ms();
             let Err(error) = receiver
                 .deliver(message, self.network, now_ms / 1_000)

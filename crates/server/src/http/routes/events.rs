@@ -245,7 +245,10 @@ fn parse_last_event_id(call: &Call) -> Result<Option<(u64, u32)>, Problem> {
 /// during the plan and is about one of its nodes, leadership or an alarm.
 fn belongs_to_plan(record: &Record, plan: &Plan) -> bool {
     let end_ms = plan.ended_wall_ms.unwrap_or(u64::MAX);
-    let during_plan = (plan.created_wall_ms..=end_ms).contains(&record.wall_ms);
+    // A record from a clock jump is dated too late, so its index and run time count too.
+    let during_plan = record.index >= plan.created_index
+        && record.wall_ms >= plan.created_wall_ms
+        && (record.wall_ms <= end_ms || record.run_ms < plan.progressed_run_ms);
     // `about` returns the plan and the node that the record concerns, if any.
     match record.fact.about() {
         (Some(id), _) => id == plan.id,

@@ -138,7 +138,10 @@ async fn resolve_signed(
         };
         allowed?;
         // The stored metadata is returned even after it has expired, but no host would accept it.
-        if verified.expires_wall_ms <= call.api.core.wall_ms() {
+        let expired = &state.head.clock_history.expired_metadata;
+        if verified.expires_wall_ms <= call.api.core.wall_ms()
+            || expired.contains(&verified.expires_wall_ms)
+        {
             let problem =
                 Kind::ReleaseRefused.problem("the release repository's metadata has expired");
             return Err(problem

@@ -9,6 +9,7 @@ use aegis_updates_api::{PREFIX, WriteOutcome, random};
 use aegis_updates_core::base::digest::Digest;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Response, header};
+use tokio::time::Instant;
 
 use crate::http::call::Call;
 use crate::http::error::Problem;
@@ -40,6 +41,14 @@ struct OpenSession {
     cookie: Digest,
     token: Digest,
     expires_wall_ms: u64,
+    /// Limits the session's lifetime even if the host's clock is set back.
+    opened_at: Instant,
+}
+
+impl OpenSession {
+    fn is_valid_at(&self, wall_ms: u64) -> bool {
+        wall_ms < self.expires_wall_ms && self.opened_at.elapsed().as_secs() < SESSION_TTL_S
+    }
 }
 
 /// A response that sets or clears the session cookie.
@@ -51,16 +60,17 @@ impl Sessions {
     /// Returns the hash of the token behind a session cookie, unless the session is unknown or has
     /// expired.
     pub fn token(&self, cookie: &Digest, wall_ms: u64) -> Option<Digest> {
-        let sessions = self.lock();
+        let mut sessions = self.lock();
+        sessions.retain(|session| session.is_valid_at(wall_ms));
         let session = sessions
             .iter()
             .find(|candidate| candidate.cookie == *cookie)?;
-        (wall_ms < session.expires_wall_ms).then_some(session.token)
+        Some(session.token)
     }
 
     fn open(&self, cookie: Digest, token: Digest, wall_ms: u64) {
         let mut sessions = self.lock();
-        sessions.retain(|session| wall_ms < session.expires_wall_ms);
+        sessions.retain(|session| session.is_valid_at(wall_ms));
         let has_same_token = |session: &OpenSession| session.token == token;
         if sessions
             .iter()
@@ -75,6 +85,7 @@ impl Sessions {
             cookie,
             token,
             expires_wall_ms: wall_ms.saturating_add(SESSION_TTL_S * 1_000),
+            opened_at: Instant::now(),
         });
     }
 
@@ -197,5 +208,7 @@ mod tests {
         let tokens = [0, 1, 2].map(|number| sessions.token(&cookie(number), 1));
         assert_eq!(tokens, [Some(first_token), None, Some(second_token)]);
         assert_eq!(sessions.token(&cookie(0), SESSION_TTL_S * 1_000), None);
+        // Setting the clock back does not revive the session.
+        assert_eq!(sessions.token(&cookie(0), 1), None);
     }
 }

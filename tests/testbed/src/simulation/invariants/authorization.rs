@@ -84,17 +84,22 @@ fn check_proposer(step: &Step<'_>, history: &CommandHistory) -> Result<(), Strin
 
 /// Checks that a rejected command changed only the clocks and the applied index.
 ///
-/// Entries that record a quorum loss or an alarm are exempt, because the time that passed before
-/// any entry can reveal a quorum loss.
+/// Entries that record a quorum loss, an alarm or a corrected clock are exempt, because any entry
+/// can reveal those.
 fn check_unchanged(step: &Step<'_>) -> Result<(), String> {
     let mut facts = step.facts.iter();
-    let has_side_effects =
-        facts.any(|record| matches!(record.fact, Fact::QuorumLost { .. } | Fact::Alarm { .. }));
+    let has_side_effects = facts.any(|record| {
+        matches!(
+            record.fact,
+            Fact::QuorumLost { .. } | Fact::Alarm { .. } | Fact::ClockCorrected { .. }
+        )
+    });
     let Some(mut before) = step.before.filter(|_| !has_side_effects).cloned() else {
         return Ok(());
     };
     let head = &step.after.head;
     (before.head.clock, before.head.applied) = (head.clock, head.applied);
+    before.head.clock_history.clone_from(&head.clock_history);
     if before == *step.after {
         Ok(())
     } else {

@@ -11,6 +11,7 @@ use aegis_updates_core::base::base64::Base64;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId, SnapshotId};
 use aegis_updates_core::fleet::intent::PermitKind;
+use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::plans::gates::Gate;
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::plans::spec::DrainExpiry;
@@ -87,6 +88,30 @@ impl TokenHistory {
 }
 
 impl CommandHistory {
+    /// Follows a correction of the clock, which precedes the entry's command. Holds and tokens that
+    /// had expired stay expired here, whatever the state says.
+    pub fn record_clock_correction(&mut self, step: &Step<'_>) {
+        let first_fact = step.facts.first().map(|record| &record.fact);
+        let Some(&Fact::ClockCorrected { from_wall_ms, .. }) = first_fact else {
+            return;
+        };
+        let correct = |until_ms: &mut u64, stored_ms: Option<u64>| {
+            if *until_ms <= from_wall_ms {
+                *until_ms = 0;
+            } else if let Some(stored_ms) = stored_ms {
+                *until_ms = stored_ms;
+            }
+        };
+        for (owner, until_ms) in &mut self.holds {
+            let hold = step.after.head.holds.get(&format!("token {owner}"));
+            correct(until_ms, hold.map(|hold| hold.until_wall_ms));
+        }
+        for (id, holder) in &mut self.tokens {
+            let stored_ms = step.after.tokens.get(id).map(|token| token.expires_wall_ms);
+            correct(&mut holder.until_wall_ms, stored_ms);
+        }
+    }
+
     /// Records the entry if it was accepted. Call this after the checks that need the earlier
     /// history.
     pub fn record(&mut self, step: &Step<'_>) {

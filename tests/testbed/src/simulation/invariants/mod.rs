@@ -45,6 +45,7 @@ use super::oracle::Step;
 /// The first group of checks sees the history before the entry. The second group sees the history
 /// with the entry, and compares it with the new state.
 pub fn check(step: &Step<'_>, history: &mut CommandHistory) -> Option<(&'static str, String)> {
+    history.record_clock_correction(step);
     let results = [
         ("I10", final_status::check_state(step)),
         ("I11", convergence::check_slot_rejection(step)),

@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
-use aegis_updates_core::base::quorum_math::reached_by_majority;
+use aegis_updates_core::state_machine::wall_clock;
 
 use super::World;
 use super::member::Member;
@@ -48,7 +48,7 @@ impl World {
         };
         let head = &member.state.head;
         let voters = &head.membership.voters;
-        reached_by_majority(voters.iter().filter_map(clock_of), voters.len())
+        wall_clock::stamp_ms(&member.state, voters.iter().filter_map(clock_of).collect())
             .unwrap_or(head.clock.wall_ms)
     }
 

@@ -81,6 +81,7 @@ impl Apply for CreateToken {
                 wall_ms: now,
             }),
             revocation: None,
+            rotated_wall_ms: None,
             key: key.clone(),
         });
         state.head.identity_epoch += u64::from(*grants == Permission::Role(Role::Admin));

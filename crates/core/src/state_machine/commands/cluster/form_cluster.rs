@@ -99,6 +99,7 @@ impl Apply for FormCluster {
                 revoked: false,
                 created: None,
                 revocation: None,
+                rotated_wall_ms: None,
                 key: None,
             });
         }

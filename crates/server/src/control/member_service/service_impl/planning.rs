@@ -10,6 +10,7 @@ use aegis_updates_core::decision;
 use aegis_updates_core::decision::wait_reasons::Wait;
 use aegis_updates_core::plans::spec::Spec;
 use aegis_updates_core::releases::expiry;
+use aegis_updates_core::state_machine::wall_clock;
 use futures_util::future::BoxFuture;
 
 use crate::control::member_service::MemberService;
@@ -32,7 +33,8 @@ impl MemberService {
         // These depend on the time, which the state lacks while the log is idle.
         waits.extend(self.notification_failures.waits(self.wall_ms()));
         let repository = state.repositories.get(&());
-        waits.extend(repository.and_then(|it| expiry::wait(it, self.wall_ms())));
+        let metadata_ms = wall_clock::metadata_time_ms(&state, self.wall_ms());
+        waits.extend(repository.and_then(|it| expiry::wait(it, metadata_ms)));
         waits.sort_by_key(|wait| wait.kind);
         LeaderResponse::Known(waits)
     }

@@ -2,6 +2,7 @@
 //! The local host verifies the repository's metadata against its own root of trust.
 
 use aegis_updates_core::releases::repository::Repository;
+use aegis_updates_core::state_machine::wall_clock;
 use aegis_updates_host::trust;
 use aegis_updates_host::trust::VerifiedRepository;
 use futures_util::future::BoxFuture;
@@ -18,11 +19,13 @@ impl RepositoryService for MemberService {
         // With a list of allowed origins, the host downloads the metadata. With `None`, it uses the
         // copy in `repository`.
         let origins = (from == MetadataSource::Origin).then(|| self.replica.origins());
+        let state = self.replica.state();
         let wall_ms = match from {
             // Only the chain of trusted keys matters here, so skip the expiry check: at time zero,
             // no metadata has expired.
             MetadataSource::Roots => 0,
-            MetadataSource::Origin | MetadataSource::Log => self.replica.state().head.clock.wall_ms,
+            MetadataSource::Origin => state.head.clock.wall_ms,
+            MetadataSource::Log => wall_clock::metadata_time_ms(&state, state.head.clock.wall_ms),
         };
         self.local_host
             .read_repository(repository, origins, wall_ms)
