@@ -208,7 +208,7 @@ fn accept_loss(state: &State, view: &ClusterView, name: &NodeName) -> Vec<Help> 
     if let Err(Refusal::PlanLive { plan }) = conflict {
         // The copy is only a test: a plan that is rolling back cannot be cancelled.
         let active = state.plans.get(&plan).cloned();
-        if active.is_none_or(|mut active| active.cancelled().is_err()) {
+        if active.is_none_or(|mut active| active.cancelling || active.cancelled().is_err()) {
             return Vec::new();
         }
         help.push(Help {

@@ -22,8 +22,10 @@ pub(super) fn skip_stranded(state: &State, view: &ClusterView, plan: &Plan) -> O
         .nodes
         .join(&state.nodes)
         .find(|(name, progress, node)| {
-            progress.status == progress::Status::Staged
-                && node.slot.as_ref().is_some_and(|slot| slot.plan == plan.id)
+            matches!(
+                progress.status,
+                progress::Status::Pending | progress::Status::Staging | progress::Status::Staged
+            ) && node.slot.as_ref().is_some_and(|slot| slot.plan == plan.id)
                 && view
                     .fresh_sample(name)
                     .is_some_and(|it| !it.remarks.data.missing.is_empty())

@@ -6,11 +6,16 @@ use super::fixture::Fixture;
 use crate::base::version::Cluster;
 use crate::decision::decide::reason_for;
 use crate::fleet::view::Liveness;
+use crate::plans::progress::Status;
 
 #[test]
 fn stopped_plan_skips_a_node_that_cannot_return_to_rotation() {
     let cancel: fn(&mut Fixture) = |it| it.plan().cancelling = true;
-    for stop in [cancel, Fixture::begin_rollback] {
+    let cancel_download: fn(&mut Fixture) = |it| {
+        it.progress(2).status = Status::Staging;
+        it.plan().cancelling = true;
+    };
+    for stop in [cancel, cancel_download, Fixture::begin_rollback] {
         let mut fixture = Fixture::with_nodes(3);
         fixture.state.head.version = Cluster::THIRD;
         fixture.give_slot(2);

@@ -168,6 +168,10 @@ pub(super) fn node_in_progress<'a>(state: &'a State, plan: &'a Plan) -> Option<&
     let needs_operator =
         |node: &Progress| matches!(node.status, progress::Status::NeedsOperator { .. });
     let any_needs_operator = plan.nodes.values().any(needs_operator);
+    let is_called_off = |name: &NodeName| {
+        (state.head.version >= Cluster::THIRD && plan.rolls_back(name))
+            || (state.head.version >= Cluster::FIFTH && plan.cancelling)
+    };
     plan.nodes
         .join(&state.nodes)
         .find_map(|(name, progress, node)| {
@@ -175,13 +179,11 @@ pub(super) fn node_in_progress<'a>(state: &'a State, plan: &'a Plan) -> Option<&
                 progress::Status::Skipped { .. } | progress::Status::NeedsOperator { .. } => true,
                 // A cancellation leaves a failed node as it is, so its host has no more work.
                 progress::Status::Failed { .. } => any_needs_operator || plan.cancelling,
-                // The slot is from an earlier plan, and this rollback will not touch the node.
+                // The slot is from an earlier plan, and this plan will not touch the node.
                 progress::Status::Pending
                 | progress::Status::Staging
                 | progress::Status::Staged
-                    if state.head.version >= Cluster::THIRD
-                        && plan.rolls_back(name)
-                        && !progress.permitted =>
+                    if is_called_off(name) && !progress.permitted =>
                 {
                     true
                 }

@@ -9,7 +9,7 @@ use crate::plans::plan::Status;
 use crate::plans::progress::Step;
 use crate::plans::strategy::Strategy;
 use crate::state_machine::commands::plan::roll_back_plan::targets;
-use crate::state_machine::commands::{Command, Purpose, RollBackPlan};
+use crate::state_machine::commands::{CancelPlan, Command, Purpose, RollBackPlan};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::test_log::{PLAN, TestCluster, healthy, name, old_binary};
 
@@ -60,6 +60,21 @@ fn failed_rollback_is_retried_from_version_three() {
     assert_eq!(retry.nodes.len(), 1);
     assert_eq!(retry.target_of(&name(2)), Some(old_binary()));
     assert!(!is_retried(&cluster), "the retry is in progress");
+}
+
+#[test]
+fn cancellation_does_not_wait_for_an_inherited_slot_from_version_five() {
+    for (version, has_ended) in [(Cluster::FOURTH, false), (Cluster::FIFTH, true)] {
+        let mut cluster = after_failed_rollback(version);
+        cluster.apply_as_operator(rollback()).unwrap();
+        let plan = PlanId(2);
+        cluster
+            .apply_as_operator(CancelPlan { plan }.into())
+            .unwrap();
+        assert_eq!(cluster.state.plans[&plan].status.is_final(), has_ended);
+        assert!(cluster.holds_slot(2));
+        assert_eq!(is_retried(&cluster), has_ended);
+    }
 }
 
 #[test]
