@@ -461,6 +461,23 @@ fn failure_is_printed_once_with_its_log_apart() {
 }
 
 #[test]
+fn no_quorum_counts_and_names_only_voters() {
+    let mut config = fixed_config(5);
+    config.voters = 3;
+    let mut world = form_cluster(1, config);
+    run_until_step(&mut world, Step::Restarting);
+    let summary = summary(&world, false);
+    assert!(summary.headline.starts_with("1 of 3 voters"), "{summary:?}");
+    let state = &world.oracle.state;
+    for node in state.nodes.values() {
+        let is_missed = state.head.membership.voters.contains(&node.member)
+            && world.log.leader != Some(node.member);
+        let detail = &summary.waits[0].detail;
+        assert_eq!(detail.contains(node.name.as_str()), is_missed, "{detail}");
+    }
+}
+
+#[test]
 fn status_is_not_ok_while_a_node_is_out_of_rotation() {
     let world = completed();
     let inputs = SummaryInputs {

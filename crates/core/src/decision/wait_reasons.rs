@@ -48,27 +48,27 @@ pub(crate) fn not_leading() -> Wait {
 pub fn no_leader(code: &str, why: &str) -> Wait {
     let detail = format!("no leader is available: {why}");
     Wait::new(WaitKind::Passing, code, None, detail)
-        .then("the plan continues when a majority of the daemons is reachable")
+        .then("the plan continues when a majority of the voters is reachable")
         .help("on each unreachable host", "systemctl start aegis-updates")
 }
 
-/// `unreachable` lists the hosts that did not respond, and `why` is the error from one of them.
+/// `unreachable` lists the voters that did not respond, and `why` is the error from one member.
 pub fn no_quorum(unreachable: &[&str], why: Option<&str>) -> Wait {
     let detail = if unreachable.is_empty() {
-        "all daemons are reachable, but no leader has been elected yet".to_owned()
+        "all voters are reachable, but no leader has been elected yet".to_owned()
     } else {
         let why = why.map_or_else(String::new, |why| format!(" ({why})"));
         format!("no response from {}{why}", format_names(unreachable))
     };
     Wait::new(WaitKind::Offer, "no_quorum", None, detail)
-        .then("plans continue when a majority of the daemons is reachable")
+        .then("plans continue when a majority of the voters is reachable")
         .help("on each unreachable host", "systemctl start aegis-updates")
         .help(
             "if their addresses changed, once per node",
             "aegis-updates cluster moved NODE HOST:PORT",
         )
         .help(
-            "only if a majority of the hosts is permanently lost",
+            "only if a majority of the voters is permanently lost",
             "aegis-updates cluster recover",
         )
 }
