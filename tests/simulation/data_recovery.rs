@@ -30,13 +30,16 @@ pub fn simulate(seed: u64, keep_trace: bool) -> World {
 }
 
 /// A release is quarantined only if its process or its data was in trouble on some host.
+/// An exit that the settings caused does not count.
 pub fn check_quarantine(world: &World) -> Result<(), String> {
     for entry in world.oracle.state.quarantine.values() {
         let binary = entry.sha256;
         let had_trouble = world.members.iter().map(|it| &it.host).any(|host| {
             world.config.catalog[&binary].behaviour(host.number) != Behaviour::Good
                 || host.disturbed.contains(&binary)
-                || host.crashes.iter().any(|(_, crashed)| *crashed == binary)
+                || host.crashes.iter().any(|(at_ms, crashed)| {
+                    *crashed == binary && !host.data.settings.exits_ms.contains(at_ms)
+                })
                 || host.data.has_failed_verification
         });
         if matches!(entry.cause, Cause::Failed { .. }) && !had_trouble {

@@ -13,6 +13,7 @@
 //! - `data_recovery` runs seeds in which the databases hold data.
 //! - `quorum_recovery` runs seeds in which the database has a quorum of its own.
 //! - `primary_recovery` runs seeds in which the database is a primary with replicas.
+//! - `settings_recovery` runs seeds in which an operator has edited the databases' settings.
 //! - `data_procedure` runs single steps of the data checks on one model host.
 //! - `explorer` searches the states of a smaller model.
 //! - `fabricated` tests the invariant checks themselves.
@@ -27,6 +28,7 @@ mod operator_recovery;
 mod primary_recovery;
 mod quorum_recovery;
 mod scenarios;
+mod settings_recovery;
 mod stored_text;
 
 use aegis_updates_testbed::simulation::config::WorldConfig;
@@ -125,6 +127,11 @@ fn recovery_with_quorum() {
 #[test]
 fn recovery_with_primary() {
     run_seeds(primary_recovery::simulate, " --primary");
+}
+
+#[test]
+fn recovery_with_settings() {
+    run_seeds(settings_recovery::simulate, " --settings");
 }
 
 /// Runs the seeds that the environment selects, and fails on any violation. `flags` select the same

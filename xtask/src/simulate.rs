@@ -1,7 +1,7 @@
-//! `cargo xtask simulate [--data | --quorum | --primary] [--seeds N] [--from N] [--trace LINES] [--failures N]`: runs the
+//! `cargo xtask simulate [--data | --quorum | --primary | --settings] [--seeds N] [--from N] [--trace LINES] [--failures N]`: runs the
 //! deterministic cluster simulation for a range of random seeds. With `--data`, the databases hold
 //! records and the releases may harm them. With `--quorum`, they have a quorum of their own.
-//! With `--primary`, they are a primary and its replicas.
+//! With `--primary`, they are a primary and its replicas. With `--settings`, their settings are edited.
 //! A failing seed prints the command that reproduces it.
 
 use std::process::Command;
@@ -20,6 +20,8 @@ pub const OPTIMIZE: [&str; 2] = [
 /// seed.
 const SEEDS: &str = "1000";
 
+const KINDS: [&str; 4] = ["--data", "--quorum", "--primary", "--settings"];
+
 /// Each flag, with the environment variable that passes it to the test binary.
 const FLAGS: [(&str, &str); 4] = [
     ("--seeds", "SEEDS"),
@@ -29,18 +31,15 @@ const FLAGS: [(&str, &str); 4] = [
 ];
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
-    let is_kind = |it: &String| it == "--data" || it == "--quorum" || it == "--primary";
+    let is_kind = |it: &String| KINDS.contains(&it.as_str());
     let (kinds, others): (Vec<_>, Vec<_>) = arguments.iter().cloned().partition(is_kind);
     let test = match kinds.as_slice() {
         [] => "seeds",
         [kind] if kind == "--data" => "recovery_with_data",
         [kind] if kind == "--primary" => "recovery_with_primary",
+        [kind] if kind == "--settings" => "recovery_with_settings",
         [_] => "recovery_with_quorum",
-        _ => {
-            return Err(Failure(
-                "use only one of --data, --quorum and --primary".to_owned(),
-            ));
-        }
+        _ => return Err(Failure(format!("use only one of {}", KINDS.join(", ")))),
     };
     let vars = parse_flags(&others)?;
     run(optimized_tests(cargo())

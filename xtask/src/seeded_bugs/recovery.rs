@@ -264,4 +264,25 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
         "const fn serves_unobserved(",
         "/* PLANTED */ fn serves_unobserved(",
     ),
+    // R16: a node that fails while clients are shut out keeps the edited settings.
+    patch(
+        "settings-never-restored",
+        "crates/core/src/settings/phase.rs",
+        "=> Self::Restoring,",
+        "=> if PLANTED { Self::Kept } else { Self::Restoring },",
+    ),
+    // R16: a rollback restores the previous settings after clients have written.
+    patch(
+        "settings-always-restored",
+        "crates/core/src/settings/phase.rs",
+        "match (self, direction) {",
+        "match (self, direction) { (_, Direction::Back) if PLANTED => { Self::Restoring }",
+    ),
+    // R16: a failure under changed settings gets the release quarantined.
+    patch(
+        "setting-quarantines",
+        "crates/core/src/host_machine/work.rs",
+        "let can_quarantine =",
+        "let can_quarantine = !PLANTED &&",
+    ),
 ];

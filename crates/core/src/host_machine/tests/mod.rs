@@ -26,6 +26,7 @@ mod crashes;
 mod isolation;
 mod lost_probes;
 mod own_trouble;
+mod settings;
 
 mod data_checks;
 mod data_loss;

@@ -27,6 +27,7 @@ use super::quirks::{Quirk, Unsaved};
 use super::rules::Promises;
 use crate::simulation::random::Random;
 use crate::simulation::world::host::Host;
+use crate::simulation::world::settings::HostSettings;
 
 /// Everything about one host's data.
 #[derive(Debug, Clone, Default)]
@@ -63,6 +64,7 @@ pub struct Data {
     pub has_failed_verification: bool,
     pub step: StepFacts,
     pub promises: Promises,
+    pub settings: HostSettings,
 }
 
 #[derive(Debug, Clone)]
@@ -156,6 +158,7 @@ impl ModelHost<'_> {
         let conduct = self.config.conduct_of(process.digest);
         conduct.write(&mut data.files, model, write, rows);
         data.promises.acknowledge(model, write, is_direct);
+        data.settings.has_writes |= data.settings.is_in_effect;
         if model == VAULT {
             data.touch_vault();
         }

@@ -32,7 +32,10 @@ impl World {
             process.behaviour = Behaviour::CrashesAtStart;
         }
         self.quorum.stopped.remove(&id);
-        let (run, digest, exit_ms) = (process.run, process.digest, process.dies_at_ms());
+        let (run, digest) = (process.run, process.digest);
+        self.start_with_settings(id);
+        let process = self.members[at].host.model.running.as_ref();
+        let exit_ms = process.and_then(|it| it.dies_at_ms());
         let name = self.members[at].name.clone();
         self.trace.record(
             now,

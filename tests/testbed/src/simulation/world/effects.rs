@@ -108,6 +108,7 @@ impl World {
             max_ms *= 4;
         }
         let mut ends_ms = self.now + self.random.between(min_ms, max_ms);
+        self.apply_to_settings(id, &operation);
         let result = self.execute_effect(id, &operation, &mut ends_ms);
         if let Some(running) = &mut self.member_mut(id).agent.running {
             running.effect_done = true;
