@@ -60,8 +60,6 @@ fn test_groups(alert: &str, cases: &Value) -> Vec<Value> {
 #[test]
 #[ignore = "needs promtool: cargo xtask test --real"]
 fn alerts_fire_only_in_their_firing_cases() {
-    let promtool = std::env::var_os("TESTED_PROMTOOL")
-        .expect("this test needs promtool, with its path in TESTED_PROMTOOL");
     let cases = read_yaml(CASES);
     let groups: Vec<_> = cases
         .as_object()
@@ -69,6 +67,38 @@ fn alerts_fire_only_in_their_firing_cases() {
         .iter()
         .flat_map(|(alert, cases)| test_groups(alert, cases))
         .collect();
+    run_promtool(&groups);
+}
+
+#[test]
+#[ignore = "needs promtool: cargo xtask test --real"]
+fn example_check_exceeds_its_bound_only_with_errors() {
+    let guide = read("docs/guides/rolling.md");
+    let setting = |key: &str| {
+        let value = guide.lines().find_map(|line| line.strip_prefix(key));
+        value
+            .unwrap()
+            .split(" #")
+            .next()
+            .unwrap()
+            .trim_matches(['"', ' '])
+    };
+    let query = format!("({}) > bool {}", setting("query ="), setting("most ="));
+    let group = |(values, exceeds): (&str, u8)| {
+        let series = "haproxy_backend_http_responses_total{proxy='databases',code='4xx'}";
+        let expected = json!([{ "labels": "{}", "value": exceeds }]);
+        json!({
+            "interval": "15s",
+            "input_series": [{ "series": series, "values": values }],
+            "promql_expr_test": [{ "expr": query, "eval_time": "2m", "exp_samples": expected }],
+        })
+    };
+    run_promtool(&[("0+15x8", 1), ("9+0x8", 0)].map(group));
+}
+
+fn run_promtool(groups: &[Value]) {
+    let promtool = std::env::var_os("TESTED_PROMTOOL")
+        .expect("this test needs promtool, with its path in TESTED_PROMTOOL");
     let tests = json!({ "rule_files": [root().join(RULES)], "tests": groups });
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), tests.to_string()).unwrap();

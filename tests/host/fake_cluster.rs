@@ -53,6 +53,7 @@ impl FakeCluster {
             others_unverified: false,
             drain_over: false,
             cannot_record_loss: false,
+            statements: Default::default(),
             spread: Default::default(),
         };
         Self {

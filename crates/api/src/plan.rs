@@ -123,7 +123,7 @@ pub struct PlanNode {
     pub healthy: Option<bool>,
     pub target: Option<Binary>,
     pub rollback_target: Option<Binary>,
-    /// What the data checks found.
+    /// What the data checks found, and how clients' statements fared in the soak.
     #[serde(default)]
     pub data_notes: Vec<String>,
 }
@@ -312,7 +312,12 @@ impl PlanNode {
             healthy: node.map(|node| node.database.healthy),
             target: plan.target_of(name),
             rollback_target: progress.rollback_target.clone(),
-            data_notes: progress.data_notes.clone(),
+            data_notes: progress
+                .data_notes
+                .iter()
+                .cloned()
+                .chain(progress.statements.map(|it| it.to_string()))
+                .collect(),
         }
     }
 }

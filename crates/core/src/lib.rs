@@ -29,6 +29,8 @@ pub mod policy;
 pub mod releases;
 pub mod restart_guard;
 pub mod scopes;
+pub mod settings;
 pub mod shared_binary;
 pub mod snapshots;
 pub mod state_machine;
+pub mod statements;

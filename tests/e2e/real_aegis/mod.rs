@@ -23,6 +23,7 @@ mod sessions;
 mod shortfalls;
 mod single_node;
 mod stand_in;
+mod statements;
 mod traffic;
 mod under_load;
 mod upgrade;

@@ -15,6 +15,7 @@ mod dead_host;
 mod downgrades;
 mod dropped_reports;
 mod failed_rollback;
+mod failing_statements;
 mod half_installed;
 mod isolated_rollback;
 mod leader_change;

@@ -124,6 +124,10 @@ pub const SUITES: &[Suite] = &[
     },
     Suite {
         build_kind: BuildKind::WithAegis,
+        ..suite("aegis-statements", "e2e", "real_aegis::statements::", &[])
+    },
+    Suite {
+        build_kind: BuildKind::WithAegis,
         ..suite(
             "aegis-roll",
             "e2e",

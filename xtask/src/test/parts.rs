@@ -60,7 +60,7 @@ pub const PARTS: &[Part] = &[
         &[
             "xtask real-aegis",
             "xtask real-aegis --rounds 4",
-            "xtask suites aegis-roll aegis-interrupted aegis-quorum-loss",
+            "xtask suites aegis-roll aegis-interrupted aegis-quorum-loss aegis-statements",
         ],
     ),
     part("profiles", Databases, &["xtask suites profiles"]),

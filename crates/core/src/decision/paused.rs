@@ -19,6 +19,7 @@ use crate::plans::gates::Gate;
 use crate::plans::plan::{Direction, Plan, Status as PlanStatus};
 use crate::plans::progress::Status;
 use crate::state_machine::state::State;
+use crate::state_machine::statements;
 
 /// Returns the wait for a paused plan, with the commands that would help.
 pub fn wait(state: &State, view: &ClusterView, plan: &Plan) -> Wait {
@@ -132,7 +133,13 @@ fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
     let id = plan.id;
     let why = wait_reasons::plan_detail(plan);
     let why = explain_code(why.as_deref().unwrap_or("an operator paused it"));
-    let detail = format!("{} is paused: {why}", describe_plan(plan));
+    let mut detail = format!("{} is paused: {why}", describe_plan(plan));
+    if let Some((node, judgement)) = statements::unreviewed(plan)
+        .next()
+        .filter(|_| plan.rollback.is_none())
+    {
+        detail += &format!("; when resumed, it pauses once more, because {node}'s {judgement}");
+    }
     let mut wait = Wait::needs_operator("paused", &id, detail);
     // For each unreachable node: skip it, start its daemon or remove it.
     for UnreachableNode {

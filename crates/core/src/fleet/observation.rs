@@ -16,6 +16,7 @@ use crate::data::status::LostData;
 use crate::plans::progress::Step;
 use crate::plans::spec::Binary;
 use crate::plans::version;
+use crate::statements::Judgement;
 
 /// One report from a host, with the state of its database.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +76,8 @@ pub enum Report {
     /// An event outside any generation, such as an external change or an action taken while
     /// isolated.
     Noticed(Notice),
+    /// How clients' statements fare on the release. Needs cluster version 5.
+    Statements(Judgement),
 }
 
 /// The result of one generation.

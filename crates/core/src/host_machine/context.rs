@@ -14,7 +14,9 @@ use super::input::{EffectDone, HealthProbe, Input, Now};
 use super::ledger::{EffectOwner, InFlightEffect, Ledger, Phase, Work};
 use super::memory::{Host, Memory};
 use super::part::SwapPart;
-use super::{data_checks, data_loss, isolation, permits, probes, reports, restore, revert, work};
+use super::{
+    data_checks, data_loss, isolation, permits, probes, reports, restore, revert, statements, work,
+};
 use crate::base::limits::HEALTH_AGE_MAX;
 use crate::fleet::observation::{Notice, Report};
 use crate::plans::balancer_waits::BalancerWait;
@@ -59,6 +61,7 @@ pub(super) fn run(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
             }
         }
         data_loss::track_client_writes(&mut context);
+        statements::track(&mut context);
         reports::report_changes(&mut context);
         reports::send_reports(&mut context);
     }
@@ -111,6 +114,9 @@ impl StepContext<'_> {
             Input::DataLost(lost) => reports::report(self, Report::Noticed(Notice::DataLost(lost))),
             Input::Balancers(acknowledgement) => self.memory.balancers = acknowledgement,
             Input::SkippedWaits(waits) => self.memory.skipped_waits = waits,
+            Input::Statements { at_ms, reading } => {
+                statements::handle_reading(self, at_ms, reading)
+            }
             Input::Contact { at_ms } => {
                 let last_ms = self.memory.contact_ms.unwrap_or(at_ms);
                 if at_ms.saturating_sub(last_ms) > HEALTH_AGE_MAX.0 {

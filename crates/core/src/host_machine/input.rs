@@ -24,6 +24,8 @@ use crate::fleet::spread::Spread;
 use crate::fleet::view::Replication;
 use crate::plans::balancer_waits::BalancerWait;
 use crate::plans::plan::Plan;
+use crate::state_machine::statements::Watch;
+use crate::statements::{Counters, Unread};
 
 /// A reading of the boot-time clock, which keeps counting while the host is suspended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,6 +79,11 @@ pub enum Input {
     /// The waits that serve no purpose, because this host has no load balancer and makes its clients
     /// wait. Sent with `Balancers`.
     SkippedWaits(BTreeSet<BalancerWait>),
+    /// The database's statement counters, from a request that began at `at_ms`.
+    Statements {
+        at_ms: u64,
+        reading: Result<Counters, Unread>,
+    },
 }
 
 /// A readiness value that every load balancer has received.
@@ -122,6 +129,8 @@ pub struct AppliedState {
     /// Whether the other nodes are unhealthy. Set only while this one is being restarted.
     #[serde(default)]
     pub spread: Spread,
+    #[serde(default)]
+    pub statements: Watch,
 }
 
 /// The result of one check of the database's process, installed binary and health.
@@ -186,6 +195,10 @@ pub struct ManagerStatus {
     /// Configuration changes that take effect at the next planned start.
     #[serde(rename = "pending")]
     pub pending_changes: Option<String>,
+    /// Describes the changed settings with which the current work starts the database. They may be
+    /// the cause of a failure, so the release is then not quarantined (R16).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changed_settings: Option<String>,
     /// A problem that needs an operator's attention, even if the database is healthy.
     #[serde(rename = "trouble")]
     pub problem: Option<String>,
@@ -289,6 +302,7 @@ impl AppliedState {
                     Spread::around(&node.name, plan, all_nodes)
                 }),
             cannot_record_loss: version < Cluster::THIRD,
+            statements: Watch::of(plan, version),
             others_unverified: plan.is_some_and(|plan| plan.has_other_unverified_nodes(&node.name)),
             generation: node.generation,
             intent: node.intent.clone(),

@@ -24,6 +24,7 @@ use crate::fleet::intent::{Goal, Intent, PermitKind};
 use crate::fleet::observation::{Database, IntentResult, Observation, Rejoin};
 use crate::plans::progress::Step;
 use crate::plans::spec::Binary;
+use crate::statements::Baseline;
 
 /// The state that must survive a crash of the daemon or the host.
 ///
@@ -148,6 +149,9 @@ pub struct Work {
     /// How the data is protected during the restart. `None` until `DataEffect::Protect` has run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protection: Option<Protection>,
+    /// The clients' statements before the update, until the last judgement has been reported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub statement_baseline: Option<Baseline>,
 }
 
 /// The phase that a generation's work is in.

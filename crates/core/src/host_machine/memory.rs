@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use super::input::{Acknowledgement, AppliedState, HealthProbe};
 use super::ledger::{IsolatedRecovery, Ledger, Phase};
 use super::part::{DrainPart, RejoinPart};
+use super::statements::Tracker;
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::ids::Generation;
@@ -103,6 +104,7 @@ pub struct Memory {
     /// What the load balancers have acknowledged, as last received.
     pub balancers: Option<Acknowledgement>,
     pub skipped_waits: BTreeSet<BalancerWait>,
+    pub statements: Tracker,
 }
 
 impl Memory {

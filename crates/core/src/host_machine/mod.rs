@@ -52,6 +52,7 @@
 //! | `health_gate`, `exits` | Whether a restarted database is slow, unhealthy or crashing |
 //! | `isolation`, `fallback`, `restore` | Recovery without a plan, after losing quorum or a failed rollback |
 //! | `data_checks`, `data_loss` | Protection of client data |
+//! | `statements` | Whether clients' statements fail more often on the release |
 
 pub(crate) mod input;
 
@@ -91,6 +92,7 @@ mod isolation;
 mod restore;
 
 mod data_checks;
+mod statements;
 
 pub use crate::data::task::DataTask;
 pub use action::{Action, BinarySource, DataCopy, Effect, LaunchConfig, Restore};

@@ -309,6 +309,7 @@ impl Work {
             peer_baselines: None,
             rejoin: None,
             protection: None,
+            statement_baseline: None,
         }
     }
 }

@@ -227,7 +227,10 @@ pub(super) fn handle_report_rejection(context: &mut StepContext, sequence: u64) 
         });
         let is_essential = matches!(
             pending.report,
-            Report::Preflight { .. } | Report::Stopped | Report::Finished { .. }
+            Report::Preflight { .. }
+                | Report::Stopped
+                | Report::Statements(_)
+                | Report::Finished { .. }
         );
         let is_kept = pending.sequence != sequence || (is_essential && is_awaited);
         // As in `prune_outbox`, a notice must repeat the state in a dropped answer.

@@ -17,7 +17,7 @@ use super::health_gate::{await_recent_probe, fail_health_check, fail_if_unhealth
 use super::input::{FailureKind, HealthProbe};
 use super::ledger::{Phase, Work};
 use super::part::{RejoinPart, SoakPart};
-use super::{data_checks, exits, work};
+use super::{data_checks, exits, statements, work};
 use crate::base::duration::{Millis, format_duration};
 use crate::base::failure::Class;
 use crate::base::limits::HEALTH_AGE_MAX;
@@ -313,6 +313,9 @@ pub(super) fn drive_soaking(context: &mut StepContext, work: &Work, probe: &Heal
     }
     // A rollback skips the host checks, so that a broken check cannot block it.
     if is_rollback || SoakPart::from(work.part) == SoakPart::Done {
+        if !statements::conclude_soak(context, work) {
+            return Flow::Wait;
+        }
         return work::succeed(context, work);
     }
     run_host_checks(context, work)

@@ -202,6 +202,12 @@ pub struct Progress {
     /// What the data checks found on this node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub data_notes: Vec<String>,
+    /// The host's latest judgement of clients' statements on the release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub statements: Option<crate::statements::Judgement>,
+    /// The plan has paused for that judgement, and does not do so again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused_for_statements: bool,
 }
 
 /// A point in a node's update, ordered by status and then by step.
@@ -446,6 +452,8 @@ impl Progress {
             has_served: false,
             backup: None,
             data_notes: Vec::new(),
+            statements: None,
+            paused_for_statements: false,
         }
     }
 

@@ -45,6 +45,7 @@ pub mod scope_status;
 pub(crate) mod settle;
 pub mod snapshots;
 pub mod state;
+pub mod statements;
 pub(crate) mod stored_text;
 pub mod submission;
 pub mod table;

@@ -7,6 +7,7 @@ use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::host_machine::{Effect, EffectOutput, Failure, HealthProbe, Ledger};
+use aegis_updates_core::statements::{Counters, Unread};
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
@@ -45,6 +46,11 @@ pub trait HostEffects: Send + Sync + 'static {
         probe: &'a HealthProbe,
         switch: &'a ReadinessSwitch,
     ) -> BoxFuture<'a, Sample>;
+
+    /// Reads the database's statement counters.
+    fn statements(&self, _may_log_in: bool) -> BoxFuture<'_, Result<Counters, Unread>> {
+        Box::pin(async { Err(Unread::Unsupported) })
+    }
 
     /// Repeats the drain request, because some databases undo a drain automatically.
     fn renew_drain(&self) -> BoxFuture<'_, Result<(), adapter::Error>>;

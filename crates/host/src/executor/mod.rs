@@ -40,6 +40,7 @@ use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::host_machine::{
     Effect, EffectOutput, Failure, FailureKind, HealthProbe, Ledger,
 };
+use aegis_updates_core::statements::{Counters, Unread};
 use futures_util::future::BoxFuture;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep};
@@ -100,6 +101,7 @@ pub struct Executor {
     /// Held while the service's configuration is changed.
     service_lock: Mutex<()>,
     follower: Option<shared_binary::Follower>,
+    watches_statements: bool,
 }
 
 /// This host's paths and related settings.
@@ -154,6 +156,7 @@ impl Executor {
             latest: watch::Sender::default(),
             service_lock: Mutex::default(),
             follower: None,
+            watches_statements: false,
             prefetch: std::sync::Mutex::default(),
         }
     }
@@ -162,6 +165,14 @@ impl Executor {
     pub fn with_hooks(self, hook_runner: Arc<HookRunner>) -> Self {
         Self {
             hook_runner,
+            ..self
+        }
+    }
+
+    /// Sets whether clients' statements are judged in a roll.
+    pub fn with_statement_check(self, watches_statements: bool) -> Self {
+        Self {
+            watches_statements,
             ..self
         }
     }
@@ -347,6 +358,15 @@ impl HostEffects for Executor {
             self.track_handover(&ledger.node, &sample);
             sample
         })
+    }
+
+    fn statements(&self, may_log_in: bool) -> BoxFuture<'_, Result<Counters, Unread>> {
+        match &*self.adapter {
+            Adapter::Aegis(aegis) if self.watches_statements => {
+                Box::pin(aegis.statement_counters(may_log_in))
+            }
+            _ => Box::pin(async { Err(Unread::Unsupported) }),
+        }
     }
 
     fn renew_drain(&self) -> BoxFuture<'_, Result<(), adapter::Error>> {

@@ -95,6 +95,7 @@ impl Worker<'_> {
         let hook_runner = HookRunner::new(self.config.node.name.to_string(), Arc::new(load_hooks));
         let effects = effects
             .with_hooks(hook_runner)
+            .with_statement_check(!self.config.database.ignore_statements)
             .with_protector(protector)
             .with_neighbors(super::neighbors::of(self.config, self.config_path));
         let driver = Driver {

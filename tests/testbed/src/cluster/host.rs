@@ -261,6 +261,7 @@ impl Host {
             tls_name: None,
             timeout: Millis::seconds(2),
             rejoin_evidence: config::database::RejoinEvidence::Peers,
+            ignore_statements: false,
             inventory: BTreeMap::new(),
             http: None,
         }

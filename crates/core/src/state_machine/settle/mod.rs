@@ -20,6 +20,7 @@ use super::state::State;
 use super::transitions::{begin_automatic_rollback, mark_failed, transition_node, transition_plan};
 use super::{
     data_checks, preconditions, quarantine, removed_nodes, rollback_preference, snapshots,
+    statements,
 };
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
@@ -59,6 +60,7 @@ fn settle_plan(state: &mut State, context: &mut Context<'_>, id: PlanId, host: O
         &roll_back_retried_nodes,
         &mark_untouched_rolled_back,
         &pause_after_canaries,
+        &pause_for_statements,
         &data_checks::end_rehearsal,
         &data_checks::pause_for_review,
         &preconditions::take_snapshot,
@@ -451,6 +453,7 @@ fn pause_after_canaries(
         [node] => state.stored_text().canary_healthy(node),
         nodes => state.stored_text().canaries_healthy(format_names(nodes)),
     };
+    let detail = statements::take_pause(state, plan)?.unwrap_or(detail);
     transition_plan(state, context, plan.id, |plan| {
         // `false`: quorum was not lost.
         plan.pause(false)?;
@@ -458,6 +461,23 @@ fn pause_after_canaries(
         plan.detail = Some(detail);
         Ok(())
     })
+}
+
+/// Pauses the plan after a node on which clients' statements fail more often, even the last one.
+fn pause_for_statements(
+    state: &mut State,
+    context: &mut Context<'_>,
+    plan: &Plan,
+) -> Result<(), Refusal> {
+    // A pause in the middle of a hard fork would roll it back.
+    if !plan.is_advancing() || (plan.strategy.hard_fork && node_in_progress(state, plan).is_some())
+    {
+        return Ok(());
+    }
+    match statements::take_pause(state, plan)? {
+        Some(why) => pause(state, context, plan.id, why),
+        None => Ok(()),
+    }
 }
 
 /// Clears the unfinished staging intents of a plan that has ended, so that hosts stop staging.

@@ -10,6 +10,7 @@
 
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
+use crate::base::version::Cluster;
 use crate::fleet::intent::PermitKind;
 use crate::fleet::observation::{IntentResult, Report};
 use crate::plans::plan::Status;
@@ -17,7 +18,10 @@ use crate::plans::progress::Step;
 use crate::plans::strategy::Strategy;
 use crate::state_machine::commands::{Command, PausePlan, Purpose};
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::test_log::{PLAN, TestCluster, healthy, name, new_binary, old_binary};
+use crate::state_machine::test_log::{
+    PLAN, TestCluster, healthy, name, new_binary, old_binary, updated,
+};
+use crate::statements::{Counts, Judgement, Verdict};
 
 /// Returns a hard fork in which every node has its drain permit.
 fn drained() -> TestCluster {
@@ -75,6 +79,24 @@ fn nodes_pass_each_barrier_together() {
             .unwrap();
     }
     assert!(!cluster.plan().has_other_unverified_nodes(&name(1)));
+}
+
+#[test]
+fn failing_statements_pause_only_after_every_node() {
+    let mut cluster = drained();
+    cluster.state.head.version = Cluster::FIFTH;
+    let judgement = Judgement {
+        verdict: Verdict::Rose,
+        before: Counts::default(),
+        after: Counts::default(),
+    };
+    cluster.report(1, Report::Statements(judgement)).unwrap();
+    for number in 1..=3 {
+        assert_eq!(cluster.status(), Status::InProgress);
+        cluster.node(number).database = healthy(new_binary());
+        cluster.report_result(number, updated(), true).unwrap();
+    }
+    assert!(matches!(cluster.status(), Status::Paused { .. }));
 }
 
 /// `n1` may be starting the new release when `n2` gets its rollback.

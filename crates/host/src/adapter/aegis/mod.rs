@@ -82,6 +82,7 @@ pub struct Aegis {
     probe_arguments: Vec<String>,
     /// The models that the operator has added to the built-in ones.
     inventory: BTreeMap<String, super::http::Counter>,
+    own_statements: count::statements::OwnStatements,
 }
 
 impl Aegis {
@@ -133,6 +134,7 @@ impl Aegis {
             ca_file,
             fence_marker: None,
             inventory: BTreeMap::new(),
+            own_statements: Default::default(),
         })
     }
 

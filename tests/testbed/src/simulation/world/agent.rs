@@ -23,6 +23,7 @@ use aegis_updates_core::host_machine::{
 };
 use aegis_updates_core::plans::spec::DrainExpiry;
 use aegis_updates_core::state_machine::commands::{AcceptPermit, Command};
+use aegis_updates_core::state_machine::statements::Watch;
 
 use super::caches::{Arrival, Barrier};
 use super::member::Daemon;
@@ -133,6 +134,7 @@ impl World {
         self.send_input(id, Input::Contact { at_ms });
         self.send_applied_state(id);
         self.probe(id);
+        self.read_statements(id);
     }
 
     /// Returns the delay until this daemon's next step. It is shorter on a leader and while work is
@@ -170,6 +172,7 @@ impl World {
             .memory
             .applied
             .as_ref()
+            .filter(|it| it.statements == Watch::of(plan, member.state.head.version))
             .filter(|it| it.spread == spread.unwrap_or_default());
         // Always resend for a hard fork (all nodes switch together), which depends on other nodes,
         // and for a timed drain, which depends on the time.

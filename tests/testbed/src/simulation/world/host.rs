@@ -194,6 +194,8 @@ pub struct Host {
     pub is_untrusted: bool,
     /// How long the process manager takes to respond to a query.
     pub manager_delay_ms: u64,
+    /// `None` if the database does not count statements.
+    pub workload: Option<super::statements::Workload>,
 }
 
 /// The progress of a plan's data checks on a host. It is stored on disk, so it survives a crash.
@@ -223,6 +225,7 @@ impl Host {
             disturbed: BTreeSet::new(),
             is_untrusted: false,
             manager_delay_ms: 0,
+            workload: None,
         }
     }
 

@@ -20,6 +20,7 @@ pub mod log;
 pub mod member;
 pub mod primary;
 pub mod quorum;
+pub mod statements;
 
 mod approvers;
 mod background_actors;

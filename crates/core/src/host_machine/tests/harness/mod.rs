@@ -188,6 +188,7 @@ impl Harness {
                 others_unverified: false,
                 drain_over: false,
                 cannot_record_loss: false,
+                statements: Default::default(),
                 spread: Default::default(),
             },
             contact: true,

@@ -25,6 +25,7 @@ use crate::state_machine::commands::{Apply, ClearDrift, Proposer};
 use crate::state_machine::data_checks;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::statements;
 use crate::state_machine::transitions::{mark_failed, progress, transition_node, transition_plan};
 
 impl Apply for Observation {
@@ -32,6 +33,7 @@ impl Apply for Observation {
         match self.report {
             Report::Data { .. } => Cluster::SECOND,
             Report::Noticed(Notice::DataLost(_)) => Cluster::THIRD,
+            Report::Statements(_) => Cluster::FIFTH,
             _ => Cluster::FIRST,
         }
     }
@@ -110,6 +112,9 @@ impl Apply for Observation {
             }
             (Report::Data { notes, pause }, Some(plan)) => {
                 data_checks::record(state, context, plan, &observation.node, notes, *pause)?;
+            }
+            (Report::Statements(judgement), Some(plan)) => {
+                statements::record(state, plan, &observation.node, *judgement)?;
             }
             (Report::Noticed(notice), _) => {
                 record_notice(state, context, &observation.node, notice, runs_same_binary)?

@@ -9,6 +9,7 @@ pub(super) mod listing;
 pub(crate) mod models;
 mod requests;
 mod series;
+pub(super) mod statements;
 pub(super) mod tables;
 #[cfg(test)]
 mod tests;

@@ -129,6 +129,7 @@ impl Aegis {
         let response = self
             .send_logged_in(&endpoint, method, path, customize)
             .await?;
+        self.own_statements.record(path, response.status());
         if response.status().is_success() {
             return Ok(response);
         }
