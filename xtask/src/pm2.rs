@@ -5,9 +5,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::shell::{error_at, log, run};
+use crate::shell::{Failure, error_at, log, run};
 
-const VERSION: &str = "7.0.4";
+const PACKAGE: &str = "pm2@7.0.4";
 
 /// Environment variable that gives tests the path to PM2. It must not start with `PM2`, because PM2
 /// itself reads such variables.
@@ -16,24 +16,8 @@ pub const ENV_VAR: &str = "TESTED_PM2";
 /// Returns the path to PM2, installing it if necessary. If that fails, prints the reason and
 /// returns `None`.
 pub fn program() -> Option<PathBuf> {
-    let directory = aegis_updates_rocksdb_build::cache_home().ok()?;
-    let directory = directory
-        .join("aegis-updates")
-        .join(format!("pm2-{VERSION}"));
-    let program = directory.join("node_modules/.bin/pm2");
-    if program.is_file() {
-        return Some(program);
-    }
-    let created = fs::create_dir_all(&directory).map_err(error_at(directory.display()));
-    let installed = created.and_then(|()| {
-        let mut npm = Command::new("npm");
-        npm.args(["install", "--silent", "--no-fund", "--no-audit", "--prefix"])
-            .arg(&directory)
-            .arg(format!("pm2@{VERSION}"));
-        run(npm.stdout(std::io::stderr()))
-    });
-    match installed {
-        Ok(()) => Some(program),
+    match npm_install(&[PACKAGE]) {
+        Ok(modules) => Some(modules.join(".bin/pm2")),
         Err(failure) => {
             log(format!(
                 "cannot install PM2, so its tests will fail: {failure}"
@@ -41,4 +25,22 @@ pub fn program() -> Option<PathBuf> {
             None
         }
     }
+}
+
+/// Installs `NAME@VERSION` packages into the cache if necessary, and returns their `node_modules`.
+pub fn npm_install(packages: &[&str]) -> Result<PathBuf, Failure> {
+    let directory = aegis_updates_rocksdb_build::cache_home()?
+        .join("aegis-updates")
+        .join(packages.join("+").replace(['@', '/'], "-"));
+    let modules = directory.join("node_modules");
+    // npm writes this file after the packages, so an interrupted installation is repeated.
+    if !modules.join(".package-lock.json").is_file() {
+        fs::create_dir_all(&directory).map_err(error_at(directory.display()))?;
+        run(Command::new("npm")
+            .args(["install", "--silent", "--no-fund", "--no-audit", "--prefix"])
+            .arg(&directory)
+            .args(packages)
+            .stdout(std::io::stderr()))?;
+    }
+    Ok(modules)
 }

@@ -79,7 +79,8 @@ fn prepare_real_level() -> Result<(), Failure> {
     }
     log(format!(
         "if they are missing, these are installed into {}: aegis-server {} and {} (crates.io), \
-         an older etcd (conda-forge), PM2 (npm), promtool (Debian) and xtask/python.txt (PyPI)",
+         an older etcd (conda-forge), PM2, ESLint and TypeScript (npm), promtool (Debian) and \
+         xtask/python.txt (PyPI)",
         cache_home()?.join("aegis-updates").display(),
         real_aegis::OLD,
         real_aegis::NEW,

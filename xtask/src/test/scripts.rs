@@ -1,18 +1,34 @@
-//! Lints the repository's shell and Python scripts.
+//! Lints the repository's shell, Python and JavaScript files.
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use crate::pm2::npm_install;
 use crate::python;
 use crate::shell::{Failure, capture_stdout, log, run};
 
+const NPM_PACKAGES: [&str; 5] = [
+    "eslint@9.39.1",
+    "@eslint/js@9.39.1",
+    "globals@16.5.0",
+    "typescript@5.9.3",
+    "@types/node@18.19.130",
+];
+const ESLINT_CONFIG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/eslint.config.cjs");
+
 /// Scripts that predate these checks. Do not add to this list.
-const EXEMPT: [&str; 11] = [
+const EXEMPT: [&str; 17] = [
     ".ci/run",
+    "crates/server/src/dashboard/console.js",
+    "crates/server/src/dashboard/page.js",
+    "crates/server/src/dashboard/roll.js",
+    "crates/server/src/dashboard/sha256.js",
+    "crates/server/src/dashboard/upload.js",
     "deploy/debian/postinst",
     "deploy/debian/postrm",
     "deploy/debian/prerm",
+    "deploy/pm2/ecosystem.config.js",
     "examples/approver.py",
     "tests/fuzz/schema/hooks.py",
     "tests/host/other_tuf.py",
@@ -22,7 +38,7 @@ const EXEMPT: [&str; 11] = [
     "tests/lab/load.py",
 ];
 
-/// Runs shellcheck or ruff on every other script, and mypy on the Python scripts outside `tests`.
+/// Runs shellcheck, ruff or ESLint on every other script, and mypy or tsc on those outside `tests`.
 pub fn check(workspace: &Path) -> Result<(), Failure> {
     let files = capture_stdout(
         Command::new("git")
@@ -56,6 +72,7 @@ pub fn check(workspace: &Path) -> Result<(), Failure> {
                     )?;
                 }
             }
+            Some(Language::JavaScript) => check_javascript(workspace, file)?,
             None => continue,
         }
         count += 1;
@@ -64,9 +81,29 @@ pub fn check(workspace: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
+fn check_javascript(workspace: &Path, file: &str) -> Result<(), Failure> {
+    let modules = npm_install(&NPM_PACKAGES)?;
+    run(Command::new(modules.join(".bin/eslint"))
+        .args(["--max-warnings=0", "--config", ESLINT_CONFIG, file])
+        .env("NODE_PATH", &modules)
+        .current_dir(workspace))?;
+    if file.starts_with("tests/") {
+        return Ok(());
+    }
+    run(Command::new(modules.join(".bin/tsc"))
+        .args(["--checkJs", "--noEmit", "--strict", "--skipLibCheck"])
+        .args(["--module", "node16", "--types", "node", "--typeRoots"])
+        .arg(modules.join("@types"))
+        .arg("--baseUrl")
+        .arg(&modules)
+        .arg(file)
+        .current_dir(workspace))
+}
+
 enum Language {
     Shell,
     Python,
+    JavaScript,
 }
 
 /// Identifies a script by its extension or its `#!` line.
@@ -79,6 +116,7 @@ fn language(file: &str, text: &str) -> Option<Language> {
         .chain(words)
         .find_map(|word| match word {
             "sh" | "bash" | "dash" => Some(Language::Shell),
+            "js" | "cjs" | "mjs" => Some(Language::JavaScript),
             _ if word == "py" || word.starts_with("python") => Some(Language::Python),
             _ => None,
         })
@@ -89,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    #[ignore = "needs shellcheck, ruff and mypy: cargo xtask test --real"]
+    #[ignore = "needs shellcheck, ruff, mypy and npm: cargo xtask test --real"]
     fn faulty_new_script_fails() {
         let directory = std::env::temp_dir().join(format!("xtask-scripts-{}", std::process::id()));
         fs::create_dir_all(directory.join("tests/lab")).unwrap();
@@ -103,6 +141,10 @@ mod tests {
             ("tests/new.py", "def same(a):\n    return a\n", true),
             ("new.py", "def same(a):\n    return a\n", false),
             ("new.py", "def same(a: int) -> int:\n    return a\n", true),
+            ("tests/new.mjs", "missing();\n", false),
+            ("tests/new.mjs", "process.chdir(1);\n", true),
+            ("new.js", "process.chdir(1);\n", false),
+            ("new.js", "process.chdir('.');\n", true),
         ] {
             fs::write(directory.join(file), text).unwrap();
             assert_eq!(check(&directory).is_ok(), passes, "{file}: {text}");
