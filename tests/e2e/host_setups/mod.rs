@@ -9,6 +9,7 @@ mod dead_host;
 pub mod host;
 mod mishaps;
 mod privileges;
+mod settings;
 mod shared_binary;
 mod stop_guard;
 
