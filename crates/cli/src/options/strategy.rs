@@ -62,9 +62,10 @@ pub(crate) struct StrategyArgs {
     /// A single-node cluster needs this flag.
     #[arg(long)]
     allow_downtime: bool,
-    /// Proceed even if the arguments or binary changed outside aegis-updates
+    /// Proceed even if the settings or binary changed outside aegis-updates
     ///
-    /// The restart applies those changes, and a rollback will not undo them.
+    /// The restart applies edits of the unit or the ecosystem file. A rollback keeps them, unless a
+    /// node under PM2 fails before clients reach it.
     #[arg(long)]
     allow_drift: bool,
     /// Have each database write a backup before the first node is drained
