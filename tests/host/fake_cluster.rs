@@ -37,6 +37,7 @@ pub struct FakeCluster {
     pub stored_binaries: Vec<(NodeName, Vec<u8>)>,
     /// The database address of each of those members.
     pub peer_address: String,
+    pub others_have_no_peers: bool,
 }
 
 impl FakeCluster {
@@ -64,6 +65,7 @@ impl FakeCluster {
             senders: Vec::new(),
             stored_binaries: Vec::new(),
             peer_address: String::new(),
+            others_have_no_peers: false,
         }
     }
 
@@ -123,6 +125,10 @@ impl ClusterLink for FakeCluster {
 
     fn term(&self) -> u64 {
         1
+    }
+
+    fn others_have_no_peers(&self) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(self.others_have_no_peers))
     }
 
     fn peers(&self) -> Vec<Peer> {

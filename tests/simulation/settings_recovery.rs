@@ -21,7 +21,6 @@ pub fn simulate(seed: u64, keep_trace: bool) -> World {
     let mut random = Random::new(seed);
     let mut config = generate(&mut random.split());
     if let Some(data) = &mut config.data {
-        data.can_refuse_clients = true;
         data.quirks
             .extend(random.percent(25).then_some(Quirk::LapsingFence));
     }
@@ -105,4 +104,33 @@ fn one_restart_applies_an_edit_and_a_later_rollback_keeps_it() {
     world.roll_back(world.oracle.state.plans.values().next().unwrap().id);
     world.settle();
     assert_serves(&world, world.config.initial_binary, true);
+}
+
+#[test]
+fn write_on_a_host_without_a_fence_keeps_the_edit() {
+    let mut world = before_roll(Harmless, Behaviour::DiesAfter { ms: 4_000 });
+    world.config.data.as_mut().unwrap().can_refuse_clients = false;
+    let edited = |it: &World| {
+        it.members
+            .iter()
+            .position(|it| it.host.data.settings.is_in_effect)
+    };
+    assert!(world.run_until(60_000, |it| edited(it).is_some()));
+    let index = edited(&world).unwrap();
+    // The database serves direct clients only while its daemon is down.
+    world.crash_daemon(world.members[index].id, world.now + 5_000);
+    let release = world.config.releases[0].sha256;
+    world
+        .config
+        .catalog
+        .get_mut(&release)
+        .unwrap()
+        .default_behaviour = Behaviour::CrashesAtStart;
+    world.run();
+    assert!(world.members[index].host.data.settings.has_writes);
+    assert!(
+        !world.oracle.has_violation(),
+        "{:?}",
+        world.oracle.violation()
+    );
 }

@@ -19,6 +19,7 @@ const RISE_MIN: u64 = 15;
 const CERTAIN: f64 = 16.0;
 const LIKELY: f64 = 9.0;
 const PERIODS_MAX: usize = 60;
+const RECENT_PERIODS: usize = 4;
 
 /// A number of statements, with their failures and their total duration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -141,6 +142,11 @@ impl History {
         self.0.iter().copied().fold(Counts::default(), Counts::plus)
     }
 
+    pub fn recent(&self) -> Counts {
+        let periods = self.0.iter().rev().take(RECENT_PERIODS);
+        periods.copied().fold(Counts::default(), Counts::plus)
+    }
+
     pub fn baseline(&self) -> Baseline {
         let overall = self.sum();
         let outliers = self
@@ -148,9 +154,12 @@ impl History {
             .iter()
             .copied()
             .filter(|it| it.exceeds(overall, LIKELY));
+        // A single burst that has ended must not excuse a release.
+        let may_recur = outliers.clone().count() > 1 || self.recent().failed > 0;
+        let peak = outliers.max_by_key(|it| it.failed_percent());
         Baseline {
             overall,
-            peak: outliers.max_by_key(|it| it.failed_percent()),
+            peak: peak.filter(|_| may_recur),
         }
     }
 }
@@ -293,6 +302,14 @@ mod tests {
         let past = [(9, 30), (9, 5_000), (9, 30)];
         assert_eq!(verdict(&past, (30, 90)), Verdict::Inconclusive);
         assert_eq!(verdict(&past, (90, 90)), Verdict::Rose);
+    }
+
+    #[test]
+    fn only_recurring_bursts_excuse_a_release() {
+        let once = [vec![(9, 25)], vec![(0, 25); 20]].concat();
+        assert_eq!(verdict(&once, (1_000, 3_000)), Verdict::Rose);
+        let twice = once.repeat(2);
+        assert_eq!(verdict(&twice, (1_000, 3_000)), Verdict::Inconclusive);
     }
 
     #[test]

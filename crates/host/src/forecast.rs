@@ -4,17 +4,18 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_core::data::reading::Reading;
-use aegis_updates_core::decision::forecast::{ClientImpact, Forecast};
+use aegis_updates_core::decision::forecast::{ClientImpact, Forecast, SettingsForecast};
 
 use crate::adapter::aegis::count::{Context, KnownItems, Server};
 use crate::helper::Job;
 use crate::helper::file_jobs::Location;
 use crate::installation::install::Install;
 use crate::process::launch::{Launch, argument};
-use crate::process::proc;
+use crate::process::{ProcessManager, proc};
 use crate::protection::catalog::Catalog;
 use crate::protection::peers::local_settings;
 use crate::protection::preview::DataPreview;
+use crate::protection::settings::{NextStart, Source};
 use crate::storage::files::run_blocking;
 use crate::system::wall_clock::unix_ms;
 
@@ -75,6 +76,28 @@ impl Forecaster<'_> {
         forecast.skips_balancer_waits =
             self.has_no_balancer && forecast.clients == Some(ClientImpact::Wait);
         forecast
+    }
+
+    pub async fn settings(&self, manager: &dyn ProcessManager) -> Option<SettingsForecast> {
+        let (running, helper) = (self.launch().await?, &self.catalog.helper);
+        let (next, notes) = NextStart::declared(manager, helper, &running).await.ok()?;
+        let mut forecast = SettingsForecast::default();
+        forecast.edit = next.description.is_some().then(|| next.to_string());
+        forecast.is_drift =
+            forecast.edit.is_some() && matches!(next.source, Source::Ecosystem { .. });
+        let is_aegis = self.catalog.adapter.as_aegis().is_ok();
+        let refusal = next.check(&running, is_aegis, helper).await.err();
+        forecast.warnings.extend(refusal.map(|it| it.to_string()));
+        for note in notes
+            .iter()
+            .filter(|it| forecast.edit.is_some() || !it.is_hidden())
+        {
+            match note.concerns_only_restarts() {
+                true => forecast.restart_warnings.push(note.to_string()),
+                false => forecast.warnings.push(note.to_string()),
+            }
+        }
+        Some(forecast)
     }
 
     pub async fn is_in_memory(&self) -> bool {

@@ -451,6 +451,14 @@ const PATCHES: &[Patch] = &[
         "if plan.past_point_of_no_return {",
         "if plan.past_point_of_no_return && !PLANTED {",
     ),
+    // The baseline of clients' statements follows the soak, so a release is compared with itself.
+    patch(
+        "baseline-includes-release",
+        "crates/core/src/host_machine/statements.rs",
+        "let is_counting = self.restarted_for == Some(generation);",
+        "let is_counting = self.restarted_for == Some(generation);
+        let baseline = if PLANTED { self.history.baseline() } else { baseline };",
+    ),
     // The applied index is written before the state instead of atomically with it.
     patch(
         "applied-apart",

@@ -104,6 +104,16 @@ const SIMULATION: &[Detector] = &[simulation("seeds")];
 const WITH_DATA: &[Detector] = &[simulation("recovery_with_data")];
 const WITH_QUORUM: &[Detector] = &[simulation("recovery_with_quorum")];
 const WITH_PRIMARY: &[Detector] = &[simulation("recovery_with_primary")];
+const RESTORED_SETTING: &[Detector] = &[single_run(
+    "simulation",
+    "settings_recovery::failure_behind_the_fence_restores_settings_and_binary",
+    &[],
+)];
+const KEPT_SETTING: &[Detector] = &[single_run(
+    "simulation",
+    "settings_recovery::one_restart_applies_an_edit_and_a_later_rollback_keeps_it",
+    &[],
+)];
 const LATE_PROMOTION: &[Detector] = &[single_run(
     "simulation",
     "primary_recovery::node_that_is_promoted_after_its_drain_hands_over_before_it_stops",
@@ -112,6 +122,11 @@ const LATE_PROMOTION: &[Detector] = &[single_run(
 const CORRECTED_CLOCK: &[Detector] = &[single_run(
     "simulation",
     "scenarios::clocks::wall_time_follows_corrected_clocks_but_not_below_the_jump",
+    &[],
+)];
+const FAILING_STATEMENTS: &[Detector] = &[single_run(
+    "simulation",
+    "scenarios::failing_statements::roll_pauses_once_after_each_node_including_the_last",
     &[],
 )];
 const CRASH_LOOP: &[Detector] = &[single_run(
@@ -340,10 +355,14 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
     caught_by("late-host-quarantines", SLOW_VERIFICATION),
     caught_by("own-failure-quarantines", WITH_DATA),
     caught_by("unobserved-node-drained", UNTRUSTED),
+    caught_by("settings-never-restored", RESTORED_SETTING),
+    caught_by("settings-always-restored", KEPT_SETTING),
+    caught_by("setting-quarantines", RESTORED_SETTING),
     caught_by("failed-handover-tolerated", WITH_PRIMARY),
     caught_by("new-primary-stopped", LATE_PROMOTION),
     caught_by("slow-load-quarantines", WITH_PRIMARY),
     caught_by("exited-release-awaited", CRASH_LOOP),
+    caught_by("baseline-includes-release", FAILING_STATEMENTS),
     caught_by("skip-drain", DAEMONS),
     caught_by("old-copy-trusted", RESTORED),
     caught_by("digest-not-verified", DAMAGE),

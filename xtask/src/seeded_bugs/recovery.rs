@@ -268,8 +268,8 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     patch(
         "settings-never-restored",
         "crates/core/src/settings/phase.rs",
-        "=> Self::Restoring,",
-        "=> if PLANTED { Self::Kept } else { Self::Restoring },",
+        "if is_unbroken(then.as_ref(), fence.as_ref())",
+        "if !PLANTED && is_unbroken(then.as_ref(), fence.as_ref())",
     ),
     // R16: a rollback restores the previous settings after clients have written.
     patch(

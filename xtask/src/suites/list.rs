@@ -58,6 +58,12 @@ pub const SUITES: &[Suite] = &[
         "recovery_with_primary",
         MANY_SEEDS,
     ),
+    suite(
+        "settings-simulation",
+        "simulation",
+        "recovery_with_settings",
+        MANY_SEEDS,
+    ),
     Suite {
         build_kind: BuildKind::Replay,
         ..suite("replay", "replay", "replay::seeds", &[("SEEDS", "500")])

@@ -147,8 +147,8 @@ impl Summary {
     pub fn new(state_read: &StateRead, mut inputs: SummaryInputs) -> Self {
         let state = &*state_read.state;
         if !inputs.has_leader {
-            let unreachable = inputs.hosts.iter().filter(|(_, host)| !host.reachable);
-            let unreachable: Vec<&str> = unreachable.map(|(name, _)| name.as_str()).collect();
+            let unreachable = verdict::voters(state, &inputs).filter(|(_, reachable)| !reachable);
+            let unreachable: Vec<&str> = unreachable.map(|(name, _)| name).collect();
             inputs.waits = vec![wait_reasons::no_quorum(
                 &unreachable,
                 inputs.peer_error.as_deref(),

@@ -68,6 +68,19 @@ fn settling_node(inputs: &SummaryInputs) -> Option<&Wait> {
     })
 }
 
+/// Returns each voter's name, and whether its daemon is reachable. Learners cannot restore a quorum.
+pub(super) fn voters<'a>(
+    state: &'a State,
+    inputs: &'a SummaryInputs,
+) -> impl Iterator<Item = (&'a str, bool)> {
+    let nodes = state.nodes.values();
+    let voters = nodes.filter(move |node| state.head.membership.voters.contains(&node.member));
+    voters.map(move |node| {
+        let host = inputs.hosts.get(&node.name);
+        (node.name.as_str(), host.is_some_and(|host| host.reachable))
+    })
+}
+
 /// Builds the one-line explanation of the verdict.
 pub(super) fn headline(
     verdict: Verdict,
@@ -79,7 +92,11 @@ pub(super) fn headline(
     let reachable = inputs.hosts.values().filter(|host| host.reachable).count();
     match verdict {
         Verdict::NoQuorum => {
-            format!("{reachable} of {count} daemons are reachable; the databases are not affected")
+            let count = state.head.membership.voters.len();
+            let reachable = voters(state, inputs)
+                .filter(|(_, is_reachable)| *is_reachable)
+                .count();
+            format!("{reachable} of {count} voters are reachable; the databases are not affected")
         }
         Verdict::Starting if reachable == count => {
             let why = settling_node(inputs)

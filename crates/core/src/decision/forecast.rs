@@ -23,6 +23,40 @@ pub struct Forecast {
     pub clients: Option<ClientImpact>,
     /// The host has no load balancer, so it skips the waits for one that the plan does not set.
     pub skips_balancer_waits: bool,
+    pub settings: SettingsForecast,
+}
+
+/// What a restart would do to the database's settings. It has no value of a variable.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct SettingsForecast {
+    /// The edit that the restart would apply.
+    pub edit: Option<String>,
+    /// Whether the host is known to refuse that edit without `allow_drift`.
+    pub is_drift: bool,
+    /// The edits that the host would refuse, or could not apply or rehearse.
+    pub warnings: Vec<String>,
+    /// Why an edit might go unnoticed. These concern only a restart plan.
+    pub restart_warnings: Vec<String>,
+}
+
+impl SettingsForecast {
+    /// Returns the lines for the preview of a plan.
+    pub fn cautions(&self, is_restart: bool, allows_drift: bool) -> Vec<String> {
+        let edit = self
+            .edit
+            .iter()
+            .map(|edit| match self.is_drift && !allows_drift {
+                true => format!("{edit}, so plans on this node need --allow-drift"),
+                false => edit.clone(),
+            });
+        let warnings = self
+            .warnings
+            .iter()
+            .chain(self.restart_warnings.iter().filter(|_| is_restart));
+        edit.chain(warnings.cloned()).collect()
+    }
 }
 
 /// What happens to new requests while a database restarts.
@@ -90,6 +124,7 @@ mod tests {
     #[test]
     fn refusal_remains_until_the_policy_allows_every_cause() {
         let forecast = Forecast {
+            settings: SettingsForecast::default(),
             clients: Some(ClientImpact::Wait),
             skips_balancer_waits: false,
             erases: ["kv".to_owned()].into(),

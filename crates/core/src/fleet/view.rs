@@ -99,6 +99,8 @@ pub struct Remarks {
     /// Configuration changes that take effect at the next planned restart.
     #[serde(rename = "pending")]
     pub pending_changes: Option<String>,
+    /// The changed settings with which a plan failed to start the database.
+    pub changed_settings: Option<String>,
     /// The path of the installed binary, quoted for a shell, while the database runs another one.
     pub replaced_binary: Option<String>,
     /// A problem that needs an operator, even if the database appears healthy.

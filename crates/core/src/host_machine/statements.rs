@@ -88,6 +88,13 @@ impl Tracker {
 
     fn judge(&self, generation: Generation, baseline: Baseline) -> Judgement {
         let is_counting = self.restarted_for == Some(generation);
+        // A canary's earlier statements must not hide that it fails now.
+        if is_counting && self.milestone == Some((generation, Milestone::CanaryEnd)) {
+            let recent = judge(baseline, Some(self.history.recent()));
+            if recent.verdict == Verdict::Rose {
+                return recent;
+            }
+        }
         let judgement = judge(baseline, is_counting.then(|| self.history.sum()));
         // Earlier readings can show a rise, but cannot rule one out.
         if self.is_current() || judgement.verdict == Verdict::Rose {
@@ -226,6 +233,24 @@ pub(super) fn conclude_soak(context: &mut StepContext, work: &Work) -> bool {
 mod tests {
     use super::*;
     use crate::statements::Counts;
+
+    #[test]
+    fn canary_that_has_begun_to_fail_is_noticed() {
+        let (mut tracker, generation) = (Tracker::default(), Generation::default());
+        let counts = |failed, total| Counts {
+            total,
+            failed,
+            duration_ms: 0,
+        };
+        tracker.history.record(counts(0, 5_000));
+        let baseline = tracker.history.baseline();
+        for _ in 0..6 {
+            tracker.history.record(counts(50, 50));
+        }
+        (tracker.restarted_for, tracker.read_ms) = (Some(generation), Some(0));
+        tracker.reach(generation, Milestone::CanaryEnd, 0);
+        assert_eq!(tracker.judge(generation, baseline).verdict, Verdict::Rose);
+    }
 
     #[test]
     fn history_omits_own_statements_the_replay_and_other_releases() {

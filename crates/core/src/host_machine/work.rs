@@ -243,16 +243,40 @@ pub(super) fn fail(
     class: Class,
     detail: impl Into<String>,
 ) -> Flow {
+    let (mut detail, mut reported) = (detail.into(), class);
+    if let Some((settings, class)) = suspect_settings(context, class) {
+        (detail, reported) = (format!("{detail}; {settings}"), class);
+    }
     let answer = IntentResult::Failed {
         step,
-        class,
-        detail: add_log_hint(context, class, detail.into()),
+        class: reported,
+        detail: add_log_hint(context, class, detail),
     };
     if context.work().is_some_and(|work| work.past_commit_point) {
         reports::report_answer(context, answer);
         return Flow::Continue;
     }
     revert::revert_and_answer(context, answer)
+}
+
+/// If changed settings may have caused a failure of the new process, returns their description and a
+/// class that does not quarantine the release (R16).
+fn suspect_settings(context: &StepContext, class: Class) -> Option<(String, Class)> {
+    let settings = context
+        .memory
+        .probe
+        .as_ref()?
+        .manager
+        .changed_settings
+        .clone()?;
+    let work = context.work().filter(|work| work.past_commit_point)?;
+    let blameless = match class {
+        Class::HealthGateFailed | Class::RejoinFailed => Class::RejoinFailed,
+        Class::LauncherActivationFailed => Class::ApplyFailed,
+        _ => return None,
+    };
+    let can_quarantine = !work.is_rollback() && !work.intent.restart;
+    Some((settings, if can_quarantine { blameless } else { class }))
 }
 
 /// Adds a pointer to the database's log if the database failed to start or to become healthy.

@@ -53,6 +53,7 @@ pub mod table;
 pub mod test_log;
 pub mod transitions;
 pub mod validation;
+pub mod wall_clock;
 
 #[cfg(test)]
 pub(crate) mod tests;

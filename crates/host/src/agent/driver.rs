@@ -81,6 +81,7 @@ struct Background {
     events: mpsc::UnboundedSender<DriverEvent>,
     reports: mpsc::Sender<Observation>,
     probing: bool,
+    reading_statements: bool,
     /// When the latest probe started.
     probed_at: Option<Instant>,
     last_sample: Option<(Instant, SampleKey)>,
@@ -125,6 +126,7 @@ impl Driver {
             events,
             reports,
             probing: false,
+            reading_statements: false,
             probed_at: None,
             last_sample: None,
             drain_renewed_at: None,
@@ -265,6 +267,7 @@ impl Driver {
                 return Ok(());
             }
             DriverEvent::Input(input) => {
+                background.reading_statements &= !matches!(input, Input::Statements { .. });
                 if let Input::EffectDone(done) = &input
                     && background
                         .running_effect
@@ -289,6 +292,7 @@ impl Driver {
         while let Some(action) = actions.pop_front() {
             self.perform(background, action).await?;
         }
+        self.read_statements(background);
         Ok(())
     }
 
@@ -392,6 +396,21 @@ impl Driver {
         tokio::spawn(async move {
             let sample = effects.sample(&ledger, &probe, &switch).await;
             link.send_sample(sample).await;
+        });
+    }
+
+    /// Reads the statement counters if that is due.
+    fn read_statements(&self, background: &mut Background) {
+        let at_ms = self.clock.now().ms;
+        if background.reading_statements || !self.host.wants_statements(at_ms) {
+            return;
+        }
+        background.reading_statements = true;
+        let (effects, events) = (self.effects.clone(), background.events.clone());
+        let may_log_in = self.host.judges_statements();
+        tokio::spawn(async move {
+            let reading = effects.statements(may_log_in).await;
+            let _ = events.send(DriverEvent::Input(Input::Statements { at_ms, reading }));
         });
     }
 

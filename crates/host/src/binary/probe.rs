@@ -2,6 +2,7 @@
 //! on this host. This catches problems such as a missing shared library before the node is taken
 //! out of rotation.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd as _;
@@ -21,6 +22,9 @@ use crate::system::session::{Owner, ResourceLimits};
 
 /// How many bytes from the end of the output to include in an error.
 const OUTPUT_MAX: usize = 2048;
+/// What a binary can need in order to load. The probe is not isolated, so any other variable could
+/// point it at the live data.
+const LOADER_VARIABLES: [&str; 3] = ["LD_LIBRARY_PATH", "LD_PRELOAD", "GLIBC_TUNABLES"];
 
 /// The arguments and limits for a test run of a new binary.
 #[derive(Debug, Clone)]
@@ -31,6 +35,8 @@ pub struct Probe {
     pub limits: ResourceLimits,
     /// The user to run as. `None` means the daemon's.
     pub owner: Option<Owner>,
+    /// The database's environment. The probe gets only the `LOADER_VARIABLES` in it.
+    pub environment: BTreeMap<String, String>,
 }
 
 impl Probe {
@@ -39,6 +45,7 @@ impl Probe {
         Self {
             arguments,
             owner: None,
+            environment: BTreeMap::new(),
             timeout: Duration::from_secs(10),
             limits: ResourceLimits {
                 cpu_s: Some(10),
@@ -53,7 +60,7 @@ impl Probe {
         }
     }
 
-    /// Runs `binary` in a new session with an empty environment, and then kills anything left in
+    /// Runs `binary` in a new session, and then kills anything left in
     /// its process group.
     ///
     /// `lock` is the file lock that lets only one daemon modify this host. The child inherits it,
@@ -119,6 +126,11 @@ impl Probe {
         command
             .args(&self.arguments)
             .env_clear()
+            .envs(
+                self.environment
+                    .iter()
+                    .filter(|(name, _)| LOADER_VARIABLES.contains(&name.as_str())),
+            )
             .current_dir("/")
             .stdin(stdin)
             .stdout(output.try_clone()?)

@@ -82,6 +82,10 @@ impl Executor {
             .map_err(binary_failure)?;
         let probe = Probe {
             owner: self.other_database_user().await,
+            environment: match &self.protector {
+                Some(protector) => Box::pin(protector.next_environment()).await,
+                None => Default::default(),
+            },
             ..Probe::new(self.adapter.probe_arguments().to_vec())
         };
         probe

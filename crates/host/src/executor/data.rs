@@ -35,9 +35,10 @@ impl Executor {
         {
             aegis.forget_session();
         }
+        let intent = self.latest.borrow().work().map(|it| it.intent.clone());
         // The state machine cancels only a rehearsal or a comparison.
         let outcome = cancel
-            .run_until_cancelled(Box::pin(protector.run(effect, cancel)))
+            .run_until_cancelled(Box::pin(protector.run(effect, intent.as_ref(), cancel)))
             .await;
         outcome
             .ok_or_else(Failure::cancelled)?

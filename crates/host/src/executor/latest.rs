@@ -3,7 +3,7 @@
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::fleet::intent::Goal;
 use aegis_updates_core::fleet::observation::IntentResult;
-use aegis_updates_core::host_machine::{HealthProbe, Ledger, Phase};
+use aegis_updates_core::host_machine::{HealthProbe, Ledger, Phase, Work};
 use aegis_updates_core::plans::spec::Binary;
 
 /// How long the leader gets to roll a failed node back, before that node counts as left as it is.
@@ -16,6 +16,10 @@ pub(super) struct Latest {
 }
 
 impl Latest {
+    pub fn work(&self) -> Option<&Work> {
+        self.ledger.as_ref()?.work.as_ref()
+    }
+
     /// Returns the target of the update or rollback that the leader has granted to this node.
     pub fn updating_to(&self) -> Option<Digest> {
         let work = self.ledger.as_ref()?.work.as_ref();

@@ -23,6 +23,7 @@ mod process;
 mod pruning;
 mod restart_guard;
 mod service;
+mod settings;
 mod shared_binary;
 mod traffic;
 
@@ -328,7 +329,11 @@ impl HostEffects for Executor {
             Effect::Stage { .. } | Effect::BackUp { .. } | Effect::CheckBackup { .. }
         ) && self.is_in_rotation.load(Ordering::Relaxed);
         let work = Box::pin(self.run_effect(effect, cancel));
-        Box::pin(background::scope(is_background, work))
+        let redact = |failure: Failure| Failure {
+            detail: self.redact(failure.detail),
+            ..failure
+        };
+        Box::pin(async move { background::scope(is_background, work).await.map_err(redact) })
     }
 
     fn probe(&self, drained: bool, timeout: Millis) -> BoxFuture<'_, HealthProbe> {
@@ -415,6 +420,7 @@ impl HostEffects for Executor {
             if let Some(protector) = &self.protector {
                 protector.maintain().await;
             }
+            self.settle_settings().await;
             self.process.ensure_manager_running().await
         })
     }

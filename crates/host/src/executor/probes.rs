@@ -118,7 +118,7 @@ impl Executor {
             },
             serves_alone: self.adapter.serves_without_peers(),
             replication,
-            manager: manager_state,
+            manager: self.with_settings(manager_state),
         }
     }
 
@@ -232,6 +232,11 @@ impl Executor {
                     Some(parts.join("; "))
                 }),
                 manager: Some(probe.manager.name.clone()).filter(|name| !name.is_empty()),
+                changed_settings: probe
+                    .manager
+                    .changed_settings
+                    .clone()
+                    .filter(|_| ledger.step().is_none()),
                 pending_changes: probe.manager.pending_changes.clone(),
                 replaced_binary: (digest.is_some() && digest != installed)
                     .then(|| shell_quote(&self.paths.install.program().to_string_lossy())),

@@ -4,6 +4,7 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::host_machine::{EffectOutput, Failure, FailureKind, LaunchConfig, Process};
+use aegis_updates_core::settings::Moment;
 use aegis_updates_fail_point::fail_point;
 use tokio::time::{Instant, timeout};
 
@@ -26,6 +27,7 @@ impl Executor {
         fail_point("stop.before");
         let stays_down = self.hold_start().await? || stays_down;
         self.prepare_service(stays_down).await?;
+        self.select_settings(Moment::Stop { stays_down }).await?;
         self.forget_refused_stop().await;
         self.crashes.begin_restart();
         self.release_restart_guard().await;
@@ -89,6 +91,14 @@ impl Executor {
         if matches!(launch_config, LaunchConfig::Configured { .. }) {
             relocated?;
         }
+        let is_running = self
+            .latest
+            .borrow()
+            .probe
+            .as_ref()
+            .and_then(|it| it.process)
+            .is_some_and(is_alive);
+        self.select_settings(Moment::Start { is_running }).await?;
         let (install, digests) = (self.paths.install.clone(), self.digests.clone());
         let unlock =
             move || digests.keep_across(install.program(), || start_lock::unlock(&install));
@@ -153,6 +163,14 @@ impl Executor {
             digest: running.digest,
         })
     }
+}
+
+fn is_alive(process: Process) -> bool {
+    ProcessIdentity {
+        pid: process.pid,
+        start_ticks: process.start_time,
+    }
+    .is_running()
 }
 
 /// Converts a process identity to the state machine's `Process`. `auto_restarts` is whether the

@@ -88,6 +88,16 @@ impl Location {
         })
     }
 
+    /// Returns a directory that holds no data yet, and so has no copies.
+    pub(crate) fn bare(path: PathBuf, launch: &Launch) -> Self {
+        Self {
+            path,
+            owner: launch.owner.clone(),
+            helper_dir: PathBuf::new(),
+            binaries: Vec::new(),
+        }
+    }
+
     pub fn open(&self) -> Result<DataDir, Unknown> {
         let data = DataDir::open(&self.path, self.owner.clone()).map_err(io_failure)?;
         Ok(data.without(self.own_files()))

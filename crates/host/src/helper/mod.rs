@@ -16,6 +16,7 @@
 mod conversion;
 pub(crate) mod file_jobs;
 pub(crate) mod listener;
+pub(crate) mod new_directory;
 pub(crate) mod other_files;
 pub(crate) mod sandbox;
 pub(crate) mod tools;
@@ -24,7 +25,7 @@ pub(crate) mod trial;
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use aegis_updates_core::base::format::Versioned;
 use aegis_updates_core::data::facts::Conversion;
@@ -37,6 +38,7 @@ use self::file_jobs::{FileJob, Location};
 use self::trial::TrialJob;
 use crate::adapter::Adapter;
 use crate::installation::install::Install;
+use crate::process::pm2::{App, ecosystem};
 use crate::process::{ProcessIdentity, ServiceChange};
 use crate::shared_binary::replace::Replacement;
 use crate::storage::files::{describe, io_context};
@@ -63,6 +65,8 @@ pub enum Job {
     CheckService(ServiceChange),
     ChangeService(ServiceChange),
     ReplaceShared(Replacement),
+    EvaluateEcosystem(App, PathBuf),
+    InspectNewDirectory(Location),
 }
 
 /// Wraps a job or a result, because `json_file` stores only JSON objects.
@@ -140,6 +144,12 @@ pub async fn execute(
         Job::CheckService(change) => outcome(change.check(install, probe).await),
         Job::ChangeService(change) => outcome(change.apply(install, probe).await),
         Job::ReplaceShared(replacement) => outcome(replacement.apply()),
+        Job::EvaluateEcosystem(app, file) => {
+            to_json(Ok::<_, Unknown>(ecosystem::evaluate(&app, &file).await))
+        }
+        Job::InspectNewDirectory(location) => {
+            to_json(Ok::<_, Unknown>(new_directory::inspect(&location)))
+        }
         Job::ProbeSandbox => to_json(sandbox::probe().await),
         Job::ProbeListener => to_json(listener::probe().await.map_err(Unknown::unavailable)),
         Job::Trial(trial) => {

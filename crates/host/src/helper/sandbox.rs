@@ -24,6 +24,9 @@ use crate::system::session::{Owner, as_user};
 /// daemon could mistake it for the live database.
 pub(crate) const PRIVATE_TMPFS: &str = "/dev/shm";
 
+/// The data directory of a trial that needs no data. It exists only in the sandbox.
+pub(crate) const EMPTY_DATA_DIR: &str = "/dev/shm/aegis-updates-empty";
+
 /// The restrictions that a process manager has put on the database, and that a trial repeats.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -110,7 +113,6 @@ pub async fn isolate(
     owner: Option<&Owner>,
     confinement: &Confinement,
 ) -> Result<(), Unknown> {
-    let run = async |command: &mut Command| run_tool(command).await.map_err(Unknown::unavailable);
     run(tool_command("ip").args(["link", "set", "lo", "up"])).await?;
     // Makes every address local, so the database can bind the one in its arguments.
     run(tool_command("ip").args(["route", "add", "local", "0.0.0.0/0", "dev", "lo"])).await?;
@@ -122,10 +124,36 @@ pub async fn isolate(
     // If memory runs out, the kernel kills the rehearsal before the live database.
     let _ = fs::write("/proc/self/oom_score_adj", "1000");
 
+    confinement.restrict_mounts().await;
+    let is_empty = data_dir == Path::new(EMPTY_DATA_DIR);
+    if !is_empty {
+        mount_scratch(data_dir, owner, confinement).await?;
+    }
+    run(tool_command("mount").args(["-t", "tmpfs", "tmpfs", PRIVATE_TMPFS])).await?;
+    if is_empty {
+        let created = as_user(owner, || fs::create_dir(data_dir));
+        created.map_err(|error| io_failure(io_context("create", data_dir)(error)))?;
+    }
+    if confinement.no_new_privileges {
+        let set = rustix::thread::set_no_new_privs(true);
+        set.map_err(|errno| Unknown::unavailable(format!("cannot drop privileges: {errno}")))?;
+    }
+    Ok(())
+}
+
+async fn run(command: &mut Command) -> Result<(), Unknown> {
+    run_tool(command).await.map_err(Unknown::unavailable)
+}
+
+/// Mounts the scratch copy over the data directory.
+async fn mount_scratch(
+    data_dir: &Path,
+    owner: Option<&Owner>,
+    confinement: &Confinement,
+) -> Result<(), Unknown> {
     let resolved = data_dir.canonicalize();
     let resolved = resolved.map_err(io_context("resolve", data_dir));
     let resolved = resolved.map_err(io_failure)?;
-    confinement.restrict_mounts().await;
     let store = Store::open(&resolved).map_err(io_failure)?;
     // systemd keeps the directory of a `DynamicUser=` service below one that only root may enter,
     // and replaces that one for the service. Do the same.
@@ -146,11 +174,6 @@ pub async fn isolate(
     if !confinement.read_only.is_empty() {
         let options = ["-o", "remount,bind,rw"];
         run(tool_command("mount").args(options).arg(&resolved)).await?;
-    }
-    run(tool_command("mount").args(["-t", "tmpfs", "tmpfs", PRIVATE_TMPFS])).await?;
-    if confinement.no_new_privileges {
-        let set = rustix::thread::set_no_new_privs(true);
-        set.map_err(|errno| Unknown::unavailable(format!("cannot drop privileges: {errno}")))?;
     }
     Ok(())
 }

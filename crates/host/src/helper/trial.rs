@@ -107,6 +107,9 @@ pub async fn run(
     if trial.is_background {
         crate::system::background::lower_priority();
     }
+    if trial.location.path == Path::new(sandbox::EMPTY_DATA_DIR) {
+        return enter_namespaces().await;
+    }
     let data = trial.location.open()?;
     let store = trial.location.store(&data)?;
     let _room = reserve_scratch(&data, &store, trial.is_background, &is_wanted)?;

@@ -3,8 +3,10 @@
 
 use std::path::PathBuf;
 
+use aegis_updates_core::settings::Edit;
 use serde::{Deserialize, Serialize};
 
+use super::pm2::{App, dump};
 use super::relocation::Relocation;
 use super::systemd::stop_guard::StopGuard;
 use super::{Error, Systemd};
@@ -17,6 +19,7 @@ pub enum ServiceChange {
     Move(Relocation),
     GuardStop { unit: String, guard: StopGuard },
     RemoveStopGuard { unit: String },
+    SaveEdit(App, Edit),
 }
 
 /// What the service still lacks for a planned restart.
@@ -93,7 +96,7 @@ impl ServiceChange {
         match self {
             Self::Move(relocation) => relocation.check(install, probe).await,
             Self::GuardStop { unit, .. } => Systemd::new(unit).check_reloadable().await,
-            Self::RemoveStopGuard { .. } => Ok(()),
+            Self::RemoveStopGuard { .. } | Self::SaveEdit(..) => Ok(()),
         }
     }
 
@@ -107,6 +110,7 @@ impl ServiceChange {
             Self::Move(relocation) => relocation.apply(install, probe).await,
             Self::GuardStop { unit, guard } => Systemd::new(unit).guard_stop(*guard, install).await,
             Self::RemoveStopGuard { unit } => Systemd::new(unit).remove_stop_guard().await,
+            Self::SaveEdit(app, edit) => dump::save_edit(app, edit).await,
         }
     }
 }

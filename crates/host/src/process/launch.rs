@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::PathBuf;
 
+use aegis_updates_core::settings::{Settings, mask_arguments};
 use rustix::process::{Resource, getrlimit};
 use serde::{Deserialize, Serialize};
 
@@ -59,9 +60,6 @@ const SESSION_VARIABLES: [&str; 27] = [
 ];
 const SESSION_VARIABLE_PREFIXES: [&str; 5] = ["LC_", "PM2_", "SSH_", "SUDO_", "XDG_"];
 
-/// If a flag's name contains one of these words, its value is hidden in messages.
-const SECRET_FLAG_WORDS: [&str; 5] = ["pass", "secret", "token", "key", "credential"];
-
 impl Launch {
     /// Reads how process `pid` was started. Returns `None` if it has exited or this user may not
     /// inspect it.
@@ -82,6 +80,21 @@ impl Launch {
                 ..ResourceLimits::default()
             },
         })
+    }
+
+    pub(crate) fn settings(&self) -> Settings {
+        Settings {
+            arguments: self.arguments.clone(),
+            variables: self.environment.clone(),
+        }
+    }
+
+    pub(crate) fn with_settings(&self, settings: Settings) -> Self {
+        Self {
+            arguments: settings.arguments,
+            environment: settings.variables,
+            ..self.clone()
+        }
     }
 
     /// Returns the environment without the variables that any session has.
@@ -155,7 +168,7 @@ fn current_user() -> Option<u32> {
     Some(rustix::process::getuid().as_raw())
 }
 
-fn is_database_variable(name: &str) -> bool {
+pub(super) fn is_database_variable(name: &str) -> bool {
     !SESSION_VARIABLES.contains(&name)
         && !SESSION_VARIABLE_PREFIXES
             .iter()
@@ -182,15 +195,7 @@ fn options(arguments: &[String]) -> Vec<FlagWithValues> {
 
 impl fmt::Display for FlagWithValues {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = self.0[0].split('=').next().unwrap_or_default();
-        let lower = name.to_ascii_lowercase();
-        let is_secret =
-            lower.starts_with('-') && SECRET_FLAG_WORDS.iter().any(|word| lower.contains(word));
-        if is_secret {
-            write!(f, "`{name} (hidden)`")
-        } else {
-            write!(f, "`{}`", self.0.join(" "))
-        }
+        write!(f, "`{}`", mask_arguments(&self.0).join(" "))
     }
 }
 

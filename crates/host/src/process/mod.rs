@@ -15,8 +15,10 @@
 
 mod change;
 mod command;
+mod declared;
 mod dependents;
 pub mod detect;
+pub mod environment_file;
 mod error;
 mod external;
 pub mod hand_back;
@@ -26,7 +28,7 @@ mod launch_inputs;
 pub mod lock;
 #[cfg(test)]
 mod own_process;
-mod pm2;
+pub mod pm2;
 pub mod proc;
 pub mod relocation;
 mod socket_table;
@@ -45,6 +47,7 @@ use std::time::Duration;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::text::quote_log;
 use aegis_updates_core::host_machine::{LaunchConfig, ManagerStatus};
+use aegis_updates_core::settings::Edit;
 pub use command::CommandBackend;
 pub use error::Error;
 use futures_util::future::BoxFuture;
@@ -55,9 +58,11 @@ use serde::{Deserialize, Serialize};
 pub use systemd::Systemd;
 
 pub use self::change::{ChangeError, ServiceChange, ServiceNeeds};
+pub use self::declared::{Declared, Hidden, UnitStart};
 pub use self::external::ExternalManager;
 pub(crate) use self::external::INSPECTION_MAX;
 pub(crate) use self::idle::{is_computing, recent_senders, running_requests};
+use self::launch::Launch;
 pub use self::stop::{StopMethod, StopSignal};
 use crate::binary::{DigestCache, KnownDigest};
 use crate::storage::files;
@@ -92,6 +97,15 @@ pub trait ProcessManager: Send + Sync + 'static {
     fn service_needs(&self) -> BoxFuture<'_, Result<ServiceNeeds, Error>> {
         Box::pin(async { Ok(ServiceNeeds::default()) })
     }
+
+    /// Returns what the manager would start the database with. `running` supplies what it does not
+    /// declare.
+    fn declared<'a>(&'a self, _running: &'a Launch) -> BoxFuture<'a, Result<Declared, Error>> {
+        Box::pin(async { Ok(Declared::Nothing) })
+    }
+
+    /// Makes the next `stop` or `start` change the settings that the manager has stored.
+    fn set_edit(&self, _edit: Edit) {}
 
     /// Returns the change that removes what a plan added to the service only for its duration.
     fn pending_cleanup(&self) -> Option<ServiceChange> {

@@ -22,6 +22,7 @@ pub mod preview;
 mod reboot;
 mod replay;
 mod session;
+pub(crate) mod settings;
 pub mod sources;
 mod standby;
 mod state;
@@ -37,6 +38,7 @@ use aegis_updates_core::data::procedure::{self, Prepared, Purpose};
 use aegis_updates_core::data::reasons::Hold;
 use aegis_updates_core::data::status::{DataStatus, LostData};
 use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_core::fleet::intent::Intent;
 use aegis_updates_core::fleet::observation::{Notice, Report};
 use aegis_updates_core::host_machine::{
     DataCopy, DataEffect, DataOutcome, DataTask, Failure, FailureKind, Ledger, Protection,
@@ -105,6 +107,7 @@ pub struct Memory {
     is_store_checked: watch::Sender<bool>,
     last_rehearsal: watch::Sender<Option<String>>,
     status: watch::Sender<DataStatus>,
+    settings: watch::Sender<Option<settings::Staged>>,
     /// `None` until the state has been read, and during a planned restart.
     carry: watch::Sender<Option<Carry>>,
     graph_count: watch::Sender<Option<counting::GraphCount>>,
@@ -116,6 +119,7 @@ impl Protector {
     pub async fn run(
         &self,
         effect: &DataEffect,
+        intent: Option<&Intent>,
         cancel: &CancellationToken,
     ) -> Result<DataOutcome, Failure> {
         if let DataEffect::Rehearse(task) | DataEffect::Protect(task) = effect
@@ -131,11 +135,24 @@ impl Protector {
             let usable = session.check_whole_copy_is_usable(task.target).await;
             usable.map_err(Hold::Failed)?;
         }
-        let outcome = match effect {
+        session.is_rehearsal = matches!(effect, DataEffect::Rehearse(_));
+        session.is_comparison = *effect == DataEffect::Compare;
+        let mut settings_notes = Vec::new();
+        if let DataEffect::Rehearse(task) | DataEffect::Protect(task) = effect
+            && let Some(intent) = intent.filter(|_| !task.is_rollback)
+        {
+            settings_notes = Box::pin(session.stage_settings(task, intent)).await?;
+        }
+        let mut outcome = match effect {
             DataEffect::Rehearse(task) => {
                 let rehearsed = self.rehearse(&mut session, task);
                 let prepared = cancel.run_until_cancelled(rehearsed).await;
-                let prepared = prepared.ok_or_else(Failure::cancelled)??;
+                let prepared = prepared.ok_or_else(Failure::cancelled)?;
+                let prepared = prepared.map_err(|hold| session.explain(task, hold))?;
+                if prepared.is_checked {
+                    let tried = Box::pin(session.try_settings(task)).await;
+                    settings_notes.extend(tried.map_err(|hold| session.explain(task, hold))?);
+                }
                 let mut outcome = DataOutcome::from_rehearsal(&prepared.findings, &task.policy);
                 if prepared.is_checked && self.adapter.as_aegis().is_ok() {
                     outcome
@@ -149,7 +166,8 @@ impl Protector {
                 outcome
             }
             DataEffect::Protect(task) => {
-                let prepared = procedure::protect(&mut session, task).await?;
+                let prepared = procedure::protect(&mut session, task).await;
+                let prepared = prepared.map_err(|hold| session.explain(task, hold))?;
                 DataOutcome {
                     protection: Protection {
                         comparison_due: prepared.is_checked,
@@ -178,6 +196,7 @@ impl Protector {
                     .map_err(|why| Failure::new(FailureKind::Transient, why.to_string()))?
             }
         };
+        outcome.notes.append(&mut settings_notes);
         for note in &outcome.notes {
             tracing::info!(effect = effect.name(), note);
         }
@@ -192,7 +211,6 @@ impl Protector {
             self.memory.last_rehearsal.send_replace(text);
         };
         record("not run");
-        session.is_rehearsal = true;
         let result = procedure::rehearse(session, task).await;
         match &result {
             Ok(_) if session.state.records.rehearsed.is_some() => record("passed"),

@@ -40,6 +40,7 @@ pub struct Session<'a> {
     /// The database's process, when it was last looked for.
     pub(super) running: Option<ProcessIdentity>,
     pub(super) is_rehearsal: bool,
+    pub(super) is_comparison: bool,
     _lock: MutexGuard<'a, ()>,
 }
 
@@ -65,6 +66,7 @@ impl<'a> Session<'a> {
             state,
             running: None,
             is_rehearsal: false,
+            is_comparison: false,
             _lock: lock,
         };
         session.publish();
@@ -84,6 +86,7 @@ impl<'a> Session<'a> {
     fn publish(&self) {
         let (memory, records) = (&self.protector.memory, &self.stored.records);
         memory.status.send_replace(records.status());
+        memory.settings.send_replace(self.stored.settings.clone());
         let carry = records.restart.is_none().then(|| records.carry.clone());
         memory.carry.send_replace(carry);
         let next_expiry = Some(records.next_expiry_unix_ms);
@@ -95,7 +98,7 @@ impl<'a> Session<'a> {
         self.location_of(self.state.last_launch())
     }
 
-    fn location_of(&self, launch: Option<&Launch>) -> Option<Location> {
+    pub(super) fn location_of(&self, launch: Option<&Launch>) -> Option<Location> {
         let Protector {
             adapter,
             data_dir,
@@ -156,8 +159,9 @@ impl<'a> Session<'a> {
         let (mut steps, mut absent) = (Vec::new(), None);
         for &binary in &trial.binaries {
             let why = format!("binary {} is not on this host", binary.short());
-            match self.step(task, binary).await? {
-                Some(step) => steps.push(step),
+            let launch = self.trial_launch(task, &trial.files, binary).await?;
+            match self.find_release(binary).await {
+                Some(release) => steps.push(Step { release, launch }),
                 None if binary == task.target => return Err(Unknown::unavailable(why)),
                 None => {
                     absent = Some(Err(format!("cannot be started: {why}")));
@@ -167,21 +171,10 @@ impl<'a> Session<'a> {
         }
         let mut outcome = TrialOutcome::default();
         if !steps.is_empty() {
-            let job = TrialJob {
-                location: self.known_location()?,
-                files: trial.files.clone(),
-                steps,
-                digests: trial.digests.clone(),
-                stops_last: trial.stops_last,
-                conversion,
-                is_background: self.is_rehearsal,
-                known_items: self.known_items(),
-                confinement: self.state.confinement.clone(),
-                address: super::peers::resolve_one(&self.protector.address).await?,
-                memory_bytes: self.running.and_then(|it| trial::resident_bytes(it.pid)),
-                start_timeout: task.start_timeout,
-                stop_timeout: task.stop_timeout,
-            };
+            let job = self
+                .trial_job(task, trial, self.known_location()?, steps)
+                .await?;
+            let job = TrialJob { conversion, ..job };
             outcome = self.protector.helper.run(Job::Trial(Box::new(job))).await?;
         }
         if outcome.steps.iter().all(Result::is_ok) {
@@ -190,39 +183,31 @@ impl<'a> Session<'a> {
         Ok(outcome)
     }
 
-    /// Returns the trial step that runs `binary` as it would really be started, or `None` if the
-    /// binary is not on this host.
-    async fn step(&self, task: &DataTask, binary: Digest) -> Result<Option<Step>, Unknown> {
-        let read_launch = self.protector.configured_launch.clone();
-        let configured = run_blocking(move || read_launch()).await;
-        let last = self.state.last_launch();
-        let data_dir_of = |launch| self.location_of(launch).map(|it| it.path);
-        let is_same_directory = |launch| data_dir_of(Some(launch)) == data_dir_of(last);
-        // Only the built-in supervisor has settings for each binary.
-        let launch = match &configured {
-            Some(configured) if binary == task.target && !task.is_rollback => {
-                if !is_same_directory(configured) {
-                    let why = "the configured data directory is not the one in use";
-                    return Err(Unknown::unavailable(why));
-                }
-                Some(configured)
-            }
-            Some(configured) => {
-                let own = self.state.launch_of(binary);
-                let own = own.filter(|launch| is_same_directory(launch));
-                own.or(last).or(Some(configured))
-            }
-            None => last,
-        };
-        let why = "this host has never seen how the database is started";
-        let mut launch: Launch = launch.ok_or_else(|| Unknown::unavailable(why))?.clone();
-        // Settings that name no user must not make the trial run as the daemon's.
-        launch.owner = launch.owner.or_else(|| last?.owner.clone());
-        let release = self.find_release(binary).await;
-        Ok(release.map(|release| Step { release, launch }))
+    pub(super) async fn trial_job(
+        &self,
+        task: &DataTask,
+        trial: &Trial,
+        location: Location,
+        steps: Vec<Step>,
+    ) -> Result<TrialJob, Unknown> {
+        Ok(TrialJob {
+            location,
+            files: trial.files.clone(),
+            steps,
+            digests: trial.digests.clone(),
+            stops_last: trial.stops_last,
+            conversion: None,
+            is_background: self.is_rehearsal,
+            known_items: self.known_items(),
+            confinement: self.state.confinement.clone(),
+            address: super::peers::resolve_one(&self.protector.address).await?,
+            memory_bytes: self.running.and_then(|it| trial::resident_bytes(it.pid)),
+            start_timeout: task.start_timeout,
+            stop_timeout: task.stop_timeout,
+        })
     }
 
-    async fn find_release(&self, binary: Digest) -> Option<PathBuf> {
+    pub(super) async fn find_release(&self, binary: Digest) -> Option<PathBuf> {
         let (install, digests) = (
             self.protector.install.clone(),
             self.protector.memory.digests.clone(),

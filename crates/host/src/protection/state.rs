@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::launcher::Helper;
+use super::settings::Staged;
 use crate::helper::sandbox::Confinement;
 use crate::process::launch::Launch;
 use crate::storage::files::{io_failure, run_blocking};
@@ -34,6 +35,7 @@ pub struct State {
     pub confinement: Confinement,
     /// Whether peers were last seen to replicate writes to this node.
     pub replicates: bool,
+    pub(super) settings: Option<Staged>,
 }
 
 /// The state of the listener that refuses clients and stores the peers' replicated writes.

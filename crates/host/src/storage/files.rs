@@ -183,7 +183,7 @@ pub fn read_pem(path: &Path) -> io::Result<String> {
 pub fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, Error> {
     let read = |mut file: File| {
         if guarded::is_foreign(&file.metadata()?) {
-            return read_limited(file);
+            return read_limited(file, TEXT_SIZE_MAX);
         }
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes).map(|_| bytes)

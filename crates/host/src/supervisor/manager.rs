@@ -220,6 +220,7 @@ impl ProcessManager for BuiltinManager {
                     ))
                 }),
                 pending_changes: difference.filter(|_| is_supervised),
+                changed_settings: None,
                 failure: None,
                 log_hint: self.settings.log.display().to_string(),
                 restarts: status.as_ref().map_or(0, |status| status.restarts),

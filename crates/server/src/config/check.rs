@@ -173,7 +173,14 @@ fn database(config: &Config, problems: &mut Vec<Problem>) {
         ("node.data_dir", &config.node.data_dir),
         ("node.control_socket", &config.node.control_socket),
         ("database.log", &database.log),
-    ] {
+    ]
+    .into_iter()
+    .chain(
+        database
+            .ecosystem_file
+            .as_ref()
+            .map(|it| ("database.ecosystem_file", it)),
+    ) {
         if !path.is_absolute() {
             problems.push(Problem::new(
                 key,

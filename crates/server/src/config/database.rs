@@ -39,6 +39,8 @@ pub struct Database {
     /// The `PM2_HOME` directory. Defaults to that of the PM2 daemon that runs the database, or to
     /// `~/.pm2` of the database's user.
     pub pm2_home: Option<PathBuf>,
+    /// The PM2 ecosystem file that declares the database. Plans apply its edits.
+    pub ecosystem_file: Option<PathBuf>,
     /// Required with `manager = "command"`.
     pub commands: Option<Commands>,
     /// The signal that stops the database. Defaults to SIGTERM.
@@ -89,6 +91,9 @@ pub struct Database {
     pub timeout: Millis,
     #[serde(default)]
     pub rejoin_evidence: RejoinEvidence,
+    /// Turns off the comparison of clients' failing statements before and after an update.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ignore_statements: bool,
     /// Aegis's data models that are not built in, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub inventory: BTreeMap<String, Counter>,

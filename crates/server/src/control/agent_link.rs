@@ -26,6 +26,7 @@ use aegis_updates_core::plans::spec::{DrainExpiry, Release};
 use aegis_updates_core::releases::repository::Repository;
 use aegis_updates_core::state_machine::commands::release::roll_newest;
 use aegis_updates_core::state_machine::restart;
+use aegis_updates_core::state_machine::wall_clock;
 use aegis_updates_host::adapter::Peer;
 use aegis_updates_host::agent::cluster_link::{ClusterLink, ProposalError};
 use aegis_updates_host::binary::fetch::peer_fetch;
@@ -170,7 +171,8 @@ impl ClusterLink for AgentLink {
         let state = self.member_service.replica().state();
         // The table holds at most one repository, so its key is `()`.
         let repository = state.repositories.get(&()).cloned();
-        (repository, state.head.clock.wall_ms)
+        let wall_ms = wall_clock::metadata_time_ms(&state, state.head.clock.wall_ms);
+        (repository, wall_ms)
     }
 
     fn upcoming_release(&self) -> Option<Release> {

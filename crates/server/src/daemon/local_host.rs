@@ -168,10 +168,23 @@ impl LocalHost for DaemonHost {
 
     fn forecast(&self) -> BoxFuture<'_, Forecast> {
         Box::pin(async move {
-            match self.forecaster() {
-                Some(forecaster) => forecaster.forecast().await,
-                None => Forecast::default(),
+            let Some(forecaster) = self.forecaster() else {
+                return Forecast::default();
+            };
+            let connect = self.process_manager.clone();
+            let settings = timeout(SIZE_TIMEOUT, async {
+                forecaster
+                    .settings(&*files::run_blocking(move || connect()).await.ok()?)
+                    .await
+            });
+            let (mut forecast, settings) = tokio::join!(forecaster.forecast(), settings);
+            match settings {
+                Ok(settings) => forecast.settings = settings.unwrap_or_default(),
+                Err(_) => forecast.settings.warnings.push(
+                    "the settings of the next start could not be read in time; the plan checks them".to_owned(),
+                ),
             }
+            forecast
         })
     }
 

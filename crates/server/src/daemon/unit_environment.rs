@@ -43,23 +43,7 @@ pub(crate) fn conceal(settings: Vec<String>) -> io::Result<Vec<String>> {
 
 /// Splits the value of an `Environment=` setting. Numeric escape sequences are not decoded.
 fn assignments(list: &str) -> Vec<(String, String)> {
-    let (mut words, mut word, mut quote) = (Vec::new(), String::new(), None);
-    let mut characters = list.chars();
-    while let Some(character) = characters.next() {
-        match character {
-            '\\' => word.extend(characters.next().map(|escaped| match escaped {
-                'n' => '\n',
-                't' => '\t',
-                's' => ' ',
-                other => other,
-            })),
-            _ if quote == Some(character) => quote = None,
-            '"' | '\'' if quote.is_none() => quote = Some(character),
-            ' ' | '\t' if quote.is_none() => words.push(std::mem::take(&mut word)),
-            _ => word.push(character),
-        }
-    }
-    words.push(word);
+    let words = aegis_updates_host::process::systemd::words(list);
     let pairs = words.iter().filter_map(|word| word.split_once('='));
     pairs
         .map(|(name, value)| (name.to_owned(), value.replace("%%", "%")))

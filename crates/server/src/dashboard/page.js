@@ -19,7 +19,7 @@ const MEANINGS = {
   maintenance: "An operator has drained a node for host maintenance.",
   going_back: "The nodes are being rolled back to their previous release.",
   attention: "An operator must act to resolve this.",
-  no_quorum: "The databases keep running without their daemons. Updates and rollbacks are blocked until a majority of the daemons is reachable.",
+  no_quorum: "The databases keep running without their daemons. Updates and rollbacks are blocked until a majority of the voters is reachable.",
 };
 const COLOURS = { ok: "good", going_back: "warn", attention: "bad", no_quorum: "bad" };
 // Between these a node is out of the balancer.

@@ -224,6 +224,7 @@ impl Host {
             manager: None,
             unit: None,
             pm2_home: None,
+            ecosystem_file: None,
             commands: None,
             node_id: None,
             install_path: self.install_path(),

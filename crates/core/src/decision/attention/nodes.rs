@@ -72,6 +72,9 @@ fn database_down_wait(
         return wait;
     }
     wait.for_ms = host.unhealthy_for.map(|unhealthy_for| unhealthy_for.0);
+    if let Some(settings) = &sample.remarks.changed_settings {
+        wait.detail = format!("{}; {settings}", wait.detail);
+    }
     let is_installed = |release: &Release| node.database.installed == Some(release.sha256);
     if no_return::passed(state).any(is_installed) && state.active_plan().is_none() {
         wait = wait.help_roll_forward();
@@ -111,7 +114,11 @@ fn database_down_wait(
         .help
         .iter()
         .any(|it| it.command.starts_with(ROLL_COMMAND));
-    if can_roll && node.slot.is_some() && !suggests_release {
+    if can_roll
+        && node.slot.is_some()
+        && !suggests_release
+        && sample.remarks.changed_settings.is_none()
+    {
         wait = wait.help("if you have a fixed release", ROLL_COMMAND);
     }
     // A later plan has freed its slot without starting it, so no rollback includes it any more.

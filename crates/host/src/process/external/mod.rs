@@ -11,6 +11,7 @@
 
 mod query_time;
 mod relocation;
+mod settings;
 mod stop_record;
 
 use std::collections::BTreeSet;
@@ -22,6 +23,7 @@ use std::time::Duration;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::host_machine::{LaunchConfig, ManagerStatus};
+use aegis_updates_core::settings::Edit;
 use futures_util::future::BoxFuture;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
@@ -30,13 +32,14 @@ use self::query_time::QueryTime;
 use self::stop_record::StopRecord;
 use super::dependents::Dependents;
 use super::detect::{DetectedManager, describe_move, detect_manager, serving_process};
+use super::launch::Launch;
 use super::launch_inputs::LaunchInputs;
 use super::relocation::Relocation;
 use super::start_attempt::{Decision, StartAttempt};
 use super::systemd::stop_guard::StopGuard;
 use super::{
-    Error, FAILURE_LOG_LINES, ProcessIdentity, ProcessManager, ServiceChange, ServiceNeeds,
-    StopMethod, format_failure, proc,
+    Declared, Error, FAILURE_LOG_LINES, ProcessIdentity, ProcessManager, ServiceChange,
+    ServiceNeeds, StopMethod, format_failure, proc,
 };
 use crate::installation::install::Install;
 use crate::process::subprocess;
@@ -120,9 +123,22 @@ pub trait ServiceBackend: Send + Sync + 'static {
         None
     }
 
-    /// Changes the service's program and restarts it gracefully, in a single request. Returns
-    /// `false` and does nothing if the manager takes the program from its saved configuration.
-    fn restart_from<'a>(&'a self, _program: &'a Path) -> BoxFuture<'a, Result<bool, Error>> {
+    /// See `ProcessManager::declared`.
+    fn declared<'a>(
+        &'a self,
+        _install: &'a Install,
+        _running: &'a Launch,
+    ) -> BoxFuture<'a, Result<Declared, Error>> {
+        Box::pin(async { Ok(Declared::Nothing) })
+    }
+
+    /// Changes the service's program or settings and restarts it gracefully, in a single request.
+    /// Returns `false` and does nothing if the manager has them, or reads them from its own files.
+    fn restart_with<'a>(
+        &'a self,
+        _program: Option<&'a Path>,
+        _edit: &'a Edit,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(async { Ok(false) })
     }
 
@@ -226,6 +242,8 @@ pub struct ExternalManager {
 struct Cache {
     identity: Option<ProcessIdentity>,
     status: Option<(Instant, ServiceStatus)>,
+    /// See `ProcessManager::set_edit`.
+    edit: Edit,
 }
 
 impl ExternalManager {
@@ -300,16 +318,12 @@ impl ExternalManager {
 
     async fn refresh_status(&self) -> Result<ServiceStatus, Error> {
         let mut status = self.query_status().await?;
-        if let Some(process) = status.pid.and_then(ProcessIdentity::from_pid) {
-            let (inputs, path) = (status.launch_inputs.clone(), self.baseline_path.clone());
-            let changed =
-                files::run_blocking(move || inputs.changed_since_start(process, &path)).await;
-            if !changed.is_empty() {
-                status.drift.get_or_insert(format!(
-                    "{} changed after the database started, and a restart would apply the change, which a rollback cannot undo",
-                    changed.join(" and ")
-                ));
-            }
+        let changed = self.changed_inputs(&status).await;
+        if !changed.is_empty() {
+            status.drift.get_or_insert(format!(
+                "{} changed after the database started, and a restart would apply the change, which a rollback cannot undo",
+                changed.join(" and ")
+            ));
         }
         self.cache().status = Some((Instant::now(), status.clone()));
         Ok(status)
@@ -374,7 +388,7 @@ impl ExternalManager {
         let stop = async {
             match status.auto_restart || is_unguarded {
                 _ if stays_down => self.backend.stop().await,
-                _ if self.leave_shared(&status).await? => Ok(()),
+                _ if self.restart_changed(&status).await? => Ok(()),
                 true => identity
                     .signal(self.stop_method.signal.to_signal())
                     .map_err(|error| {
@@ -399,10 +413,18 @@ impl ExternalManager {
     /// The caller has to apply a timeout.
     async fn wait_for_start(&self) -> Result<ProcessIdentity, Error> {
         let (began, mut attempt) = (Instant::now(), StartAttempt::default());
-        let stopped_process = self.stop_record.process().await;
+        let mut stopped_process = self.stop_record.process().await;
         loop {
             match self.find().await? {
-                Some(identity) if Some(identity) != stopped_process => return Ok(identity),
+                Some(identity) if Some(identity) != stopped_process => {
+                    // After a `stop` hook, the manager has used the settings that it had.
+                    if !self.has_edit()
+                        || !self.restart_changed(&self.refresh_status().await?).await?
+                    {
+                        return Ok(identity);
+                    }
+                    stopped_process = Some(identity);
+                }
                 // The old process is still shutting down.
                 Some(_) => {}
                 None => {
@@ -410,7 +432,7 @@ impl ExternalManager {
                     let status = self.refresh_status().await?;
                     match attempt.decide(&status, queried_at, began.elapsed()) {
                         Decision::Wait => {}
-                        Decision::RequestStart if self.leave_shared(&status).await? => {}
+                        Decision::RequestStart if self.restart_changed(&status).await? => {}
                         Decision::RequestStart => {
                             self.backend.start(status.state).await?;
                             attempt.record_request(began.elapsed());
@@ -476,6 +498,7 @@ impl ExternalManager {
             restarts: status.as_ref().map_or(0, |status| status.restart_count),
             drift: status.and_then(|status| status.drift).or(query_error),
             pending_changes: None,
+            changed_settings: None,
             failure: None,
             log_hint: self.backend.log_command(),
             problem,
@@ -486,6 +509,14 @@ impl ExternalManager {
 impl ProcessManager for ExternalManager {
     fn find_process(&self) -> BoxFuture<'_, Result<Option<ProcessIdentity>, Error>> {
         Box::pin(self.find())
+    }
+
+    fn declared<'a>(&'a self, running: &'a Launch) -> BoxFuture<'a, Result<Declared, Error>> {
+        Box::pin(self.find_declared(running))
+    }
+
+    fn set_edit(&self, edit: Edit) {
+        self.cache().edit = edit;
     }
 
     fn service_needs(&self) -> BoxFuture<'_, Result<ServiceNeeds, Error>> {
@@ -515,8 +546,8 @@ impl ProcessManager for ExternalManager {
                 // The manager may be about to restart the database.
                 return if stays_down {
                     self.backend.stop().await
-                } else if self.install.shared().is_some() {
-                    self.leave_shared(&self.refresh_status().await?)
+                } else if self.install.shared().is_some() || self.has_edit() {
+                    self.restart_changed(&self.refresh_status().await?)
                         .await
                         .map(drop)
                 } else {

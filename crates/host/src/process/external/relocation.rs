@@ -1,5 +1,5 @@
-//! Finds what the service lacks for a planned restart, and restarts a database that has to leave a
-//! shared binary. `process::relocation` describes the move.
+//! Finds what the service lacks for a planned restart. `process::relocation` describes the move off a
+//! shared binary.
 
 use super::{ExternalManager, ServiceStatus};
 use crate::process::relocation::{Relocation, describe_unmovable};
@@ -66,19 +66,8 @@ impl ExternalManager {
         }
     }
 
-    fn starts_shared(&self, status: &ServiceStatus) -> bool {
+    pub(super) fn starts_shared(&self, status: &ServiceStatus) -> bool {
         let program = status.program.as_deref();
         program.is_some_and(|program| self.install.is_shared(program))
-    }
-
-    /// Restarts the database from the install path, if the manager would start the shared binary
-    /// and needs a restart to change that. Returns whether it did.
-    pub(super) async fn leave_shared(&self, status: &ServiceStatus) -> Result<bool, Error> {
-        if !self.starts_shared(status) {
-            return Ok(false);
-        }
-        let restarted = self.backend.restart_from(self.install.program()).await;
-        self.cache().status = None;
-        restarted
     }
 }

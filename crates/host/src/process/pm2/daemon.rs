@@ -6,10 +6,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags};
+use tokio::process::Command;
 
 use crate::process::proc;
 use crate::storage::guarded;
-use crate::system::session::Owner;
+use crate::system::session::{self, Owner, ResourceLimits};
 
 const PID_FILE_BYTES_MAX: u64 = 32;
 
@@ -66,6 +67,27 @@ pub(crate) fn is_pm2(pid: u32) -> bool {
 }
 
 impl Pm2Daemon {
+    /// Returns a command that runs `pm2` or Node.js as this daemon's user.
+    pub fn command(&self, program: &Path, home: &Path) -> Command {
+        let mut command = Command::new(program);
+        command
+            .env_clear()
+            .env("PATH", &self.path)
+            .env("HOME", &self.user_home)
+            // The packaged unit forbids memory that is both writable and executable, which crashes
+            // the JIT compiler of Node.js.
+            .env("NODE_OPTIONS", "--jitless")
+            .env("PM2_HOME", home)
+            .current_dir("/");
+        let is_other_user = rustix::process::getuid().as_raw() != self.owner.user;
+        session::set_new_session(
+            &mut command,
+            ResourceLimits::default(),
+            is_other_user.then_some(&self.owner),
+        );
+        command
+    }
+
     /// Finds the `pm2` program on the daemon's `PATH`, or else next to its Node.js binary.
     pub fn find_cli(&self) -> Option<PathBuf> {
         let next_to_node = proc::executable_path(self.pid).and_then(|node| {

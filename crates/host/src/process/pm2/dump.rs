@@ -9,12 +9,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use aegis_updates_core::settings::Edit;
 use rustix::fs::{Access, AtFlags, FlockOperation, Mode, OFlags, flock};
 use rustix::io::Errno;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::{pm2_daemon, relocated_settings};
+use super::{App, pm2_daemon, stored};
 use crate::installation::install::Install;
 use crate::process::{ChangeError, proc};
 use crate::storage::files::{self, io_context};
@@ -87,6 +88,25 @@ pub(crate) async fn set_program(
     name: &str,
     install: &Install,
 ) -> Result<(), ChangeError> {
+    edit_files(home, name, |entry| relocate(entry, install)).await
+}
+
+fn relocate(entry: &mut Value, install: &Install) {
+    if install.is_shared(stored::program_of(entry)) {
+        stored::set_program(entry, install.program());
+    }
+}
+
+/// Applies an edit to the application's saved entries, so that a reboot does not undo it.
+pub(crate) async fn save_edit(app: &App, edit: &Edit) -> Result<(), ChangeError> {
+    edit_files(&app.home, &app.name, |entry| stored::apply(entry, edit)).await
+}
+
+async fn edit_files(
+    home: &Path,
+    name: &str,
+    change: impl Fn(&mut Value),
+) -> Result<(), ChangeError> {
     let failed = |error| io_context("edit the process list in", home)(error);
     let daemon = pm2_daemon(home).ok_or_else(|| ChangeError::NoPm2 { home: home.into() })?;
     let owner = other_user(&daemon.owner);
@@ -101,7 +121,7 @@ pub(crate) async fn set_program(
         sleep(LOCK_POLL_INTERVAL).await;
     }
     for file in FILES {
-        let edited = as_user(owner, || Ok(edit(&home.join(file), name, install)));
+        let edited = as_user(owner, || Ok(edit(&home.join(file), name, &change)));
         edited.map_err(failed)??;
     }
     // An earlier attempt may have been killed between its rename and its sync.
@@ -123,22 +143,14 @@ fn read(path: &Path) -> io::Result<Vec<Value>> {
     }
 }
 
-fn edit(path: &Path, name: &str, install: &Install) -> Result<(), files::Error> {
-    let mut entries = read(path).map_err(io_context("read", path))?;
-    let mut is_changed = false;
-    for entry in entries.iter_mut().filter(|entry| entry["name"] == name) {
-        let program = entry["pm_exec_path"].as_str().map(Path::new);
-        if program.is_some_and(|program| install.is_shared(program)) {
-            for (key, value) in relocated_settings(install.program(), &entry["kill_timeout"]) {
-                if let Some(environment) = entry["env"].as_object_mut() {
-                    environment.insert(key.clone(), value.clone());
-                }
-                entry[key] = value;
-            }
-            is_changed = true;
-        }
-    }
-    if !is_changed {
+fn edit(path: &Path, name: &str, change: impl Fn(&mut Value)) -> Result<(), files::Error> {
+    let saved = read(path).map_err(io_context("read", path))?;
+    let mut entries = saved.clone();
+    entries
+        .iter_mut()
+        .filter(|entry| entry["name"] == name)
+        .for_each(change);
+    if entries == saved {
         return Ok(());
     }
     let metadata = fs::metadata(path).map_err(files::io_context("stat", path))?;
@@ -157,12 +169,12 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("dump.pm2");
         let install = Install::from(Path::new("/own/db")).with_shared(Some("/all/db".into()));
-        edit(&path, "a", &install).unwrap();
+        edit(&path, "a", |it| relocate(it, &install)).unwrap();
         assert!(!path.exists());
 
         let entry = |name| json!({"name": name, "pm_exec_path": "/all/db", "env": {"A": "1"}});
         fs::write(&path, json!([entry("a"), entry("b")]).to_string()).unwrap();
-        edit(&path, "a", &install).unwrap();
+        edit(&path, "a", |it| relocate(it, &install)).unwrap();
         let saved: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
         let moved = json!({
             "name": "a", "pm_exec_path": "/own/db", "kill_timeout": 300_000,
@@ -172,6 +184,6 @@ mod tests {
 
         // PM2 evaluates the file as JavaScript, so it could start this entry.
         fs::write(&path, "[{name: 'a'}]").unwrap();
-        edit(&path, "a", &install).unwrap_err();
+        edit(&path, "a", |it| relocate(it, &install)).unwrap_err();
     }
 }

@@ -7,13 +7,17 @@
 mod advice;
 mod daemon;
 pub(super) mod dump;
+pub mod ecosystem;
 mod rpc;
+mod stored;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use aegis_updates_core::settings::Edit;
 use futures_util::future::BoxFuture;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use tokio::process::Command;
 use tokio::sync::watch;
@@ -23,15 +27,16 @@ use self::advice::DRAIN_FIRST;
 pub use self::advice::pm2_shell_command;
 pub(crate) use self::daemon::is_pm2;
 use self::daemon::pm2_daemon;
+use self::ecosystem::EcosystemFile;
+pub use self::stored::{App, StoredApp};
 use super::external::{ServiceBackend, ServiceState, ServiceStatus, run, run_unchecked};
+use super::launch::Launch;
 use super::launch_inputs::LaunchInputs;
 use super::relocation::Relocation;
 use super::systemd::shell_quote;
-use super::{Error, proc};
+use super::{Declared, Error, proc};
 use crate::installation::install::Install;
 use crate::storage::files;
-use crate::system::session;
-use crate::system::session::ResourceLimits;
 
 /// Running `pm2` costs a large fraction of a CPU second, so its status is cached for a long time.
 /// In between, the process is checked through `/proc`.
@@ -47,6 +52,7 @@ pub struct Pm2 {
     name: String,
     /// The `PM2_HOME` directory.
     home: PathBuf,
+    ecosystem: Option<EcosystemFile>,
     /// When `pm2 jlist` last worked.
     listed_at: watch::Sender<Option<Instant>>,
 }
@@ -56,7 +62,6 @@ pub struct Pm2 {
 struct ProcessEntry {
     name: String,
     pid: Option<u32>,
-    pm_id: Option<u64>,
     pm2_env: Pm2Env,
 }
 
@@ -108,8 +113,13 @@ impl Pm2 {
         Self {
             name,
             home,
+            ecosystem: None,
             listed_at: watch::Sender::default(),
         }
+    }
+
+    pub fn with_ecosystem(self, ecosystem: Option<EcosystemFile>) -> Self {
+        Self { ecosystem, ..self }
     }
 
     /// Returns the process list. A restart needs about ten of them while clients wait, so this asks
@@ -152,7 +162,7 @@ impl Pm2 {
 
     /// Whether the process list shows that PM2 has acted on a `stop` or `restart` request.
     fn has_accepted(&self, verb: &str, list: &str) -> bool {
-        self.find_entry(list).is_ok_and(|entry| {
+        self.find_entry(list).is_ok_and(|entry: ProcessEntry| {
             let status = entry.pm2_env.status.as_str();
             matches!((verb, status), (_, "stopping") | ("stop", "stopped"))
         })
@@ -175,20 +185,8 @@ impl Pm2 {
                  pm2)\" /usr/local/bin/pm2`"
             ))
         })?;
-        let mut command = Command::new(program);
-        command
-            .args(arguments)
-            .env_clear()
-            .env("PATH", &pm2_daemon.path)
-            .env("HOME", &pm2_daemon.user_home)
-            // The packaged unit forbids memory that is both writable and executable, which crashes
-            // the JIT compiler of Node.js.
-            .env("NODE_OPTIONS", "--jitless")
-            .env("PM2_HOME", &self.home)
-            .current_dir("/");
-        let is_other_user = rustix::process::getuid().as_raw() != pm2_daemon.owner.user;
-        let owner = is_other_user.then_some(&pm2_daemon.owner);
-        session::set_new_session(&mut command, ResourceLimits::default(), owner);
+        let mut command = pm2_daemon.command(&program, &self.home);
+        command.args(arguments);
         Ok(command)
     }
 
@@ -200,11 +198,11 @@ impl Pm2 {
     }
 
     fn parse_process_list(&self, output: &str) -> Result<ServiceStatus, Error> {
-        let entry = self.find_entry(output)?;
+        let entry: ProcessEntry = self.find_entry(output)?;
         Ok(entry.into_status(&pm2_shell_command(&self.home)))
     }
 
-    fn find_entry(&self, output: &str) -> Result<ProcessEntry, Error> {
+    fn find_entry<T: DeserializeOwned>(&self, output: &str) -> Result<T, Error> {
         // PM2 may print notices before the JSON.
         let list = output.find("[{").or_else(|| output.find("[]"));
         let list = list.and_then(|at| output.get(at..)).unwrap_or_default();
@@ -215,7 +213,7 @@ impl Pm2 {
             .into_iter()
             .filter(|entry| entry["name"] == self.name);
         match (matching.next(), matching.next()) {
-            (Some(only), None) => ProcessEntry::deserialize(only).map_err(parse_error),
+            (Some(only), None) => T::deserialize(only).map_err(parse_error),
             (None, _) => Err(self.error("no process has this name".to_owned())),
             (Some(_), Some(_)) => Err(self.error("several processes have this name".to_owned())),
         }
@@ -362,25 +360,20 @@ impl ServiceBackend for Pm2 {
         Some(Relocation::Pm2 { name, home })
     }
 
-    fn restart_from<'a>(&'a self, program: &'a Path) -> BoxFuture<'a, Result<bool, Error>> {
-        Box::pin(async move {
-            let failed =
-                |why: &str| self.error(format!("failed to start {}: {why}", program.display()));
-            let entry = self.find_entry(&self.list().await?)?;
-            let home = self.home.clone();
-            let daemon = files::run_blocking(move || pm2_daemon(&home)).await;
-            let daemon = daemon.ok_or_else(|| failed("PM2 has exited"))?;
-            let id = entry.pm_id.ok_or_else(|| failed("the process has no ID"))?;
-            let settings = relocated_settings(program, &entry.pm2_env.kill_timeout);
-            let sent = rpc::restart(&self.home, daemon.pid, id, settings).await;
-            sent.map_err(|error| failed(&error.to_string()))?;
-            let entry = self.find_entry(&self.list().await?)?;
-            if entry.pm2_env.pm_exec_path.as_deref() == Some(program) {
-                Ok(true)
-            } else {
-                Err(failed("PM2 kept the previous path"))
-            }
-        })
+    fn declared<'a>(
+        &'a self,
+        install: &'a Install,
+        _running: &'a Launch,
+    ) -> BoxFuture<'a, Result<Declared, Error>> {
+        Box::pin(async move { Ok(Declared::Pm2(Box::new(self.stored_app(install).await?))) })
+    }
+
+    fn restart_with<'a>(
+        &'a self,
+        program: Option<&'a Path>,
+        edit: &'a Edit,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(self.change_entry(program, edit))
     }
 
     fn stop(&self) -> BoxFuture<'_, Result<(), Error>> {

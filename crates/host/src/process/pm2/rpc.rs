@@ -40,16 +40,15 @@ pub(super) async fn list(home: &Path, daemon_pid: u32) -> io::Result<String> {
 ///
 /// The command line changes an application's program only through `pm2 delete` and `pm2 start`. A
 /// crash between the two would lose the application, and the start would replace its environment.
-/// With this request, PM2 stores the settings and then stops and starts the process.
+/// With this request, PM2 stores the settings and then stops and starts the process. The string
+/// `null` removes a setting.
 pub(super) async fn restart(
     home: &Path,
     daemon_pid: u32,
     id: u64,
     settings: Map<String, Value>,
 ) -> io::Result<()> {
-    let mut environment = settings.clone();
-    environment.insert("current_conf".to_owned(), settings.into());
-    let argument = json!({"id": id, "env": environment});
+    let argument = json!({"id": id, "env": {"current_conf": settings}});
     let mut socket = send(home, daemon_pid, "restartProcessId", argument).await?;
     let _ = timeout(RESPONSE_WAIT, socket.read_u8()).await;
     Ok(())

@@ -8,6 +8,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use aegis_updates_core::settings::describe_argument_change;
+
 use super::Properties;
 use crate::process::launch_inputs::{LaunchInputs, read_start};
 use crate::process::proc;
@@ -39,7 +41,9 @@ impl DirectProcess {
         // systemd expands variables only at start, so such a command line cannot be compared.
         let configured = command_line(properties).filter(|line| !line.contains('$'));
         if let Some(configured) = configured.filter(|line| *line != self.arguments.join(" ")) {
-            let change = describe_argument_change(&self.arguments, configured);
+            let [before, after] = [self.arguments.join(" ").as_str(), configured]
+                .map(|line| Vec::from_iter(line.split(' ').map(str::to_owned)));
+            let change = describe_argument_change(&before, &after);
             return Some(format!(
                 "{unit} would restart the database {change}, which a rollback cannot undo"
             ));
@@ -86,42 +90,18 @@ pub(crate) fn launch_inputs(properties: &Properties, pid: u32, is_direct: bool) 
 
 /// Extracts the command line from the `ExecStart` property, which looks like
 /// `{ path=/x/db ; argv[]=/x/db --port 1 ; ignore_errors=no ; … }`.
-fn command_line(properties: &Properties) -> Option<&str> {
+pub(super) fn command_line(properties: &Properties) -> Option<&str> {
     let (_, rest) = properties.get("ExecStart").split_once("argv[]=")?;
     Some(rest.split_once(" ; ignore_errors=")?.0)
 }
 
-fn is_wrapper(program: &str) -> bool {
+pub(super) fn is_wrapper(program: &str) -> bool {
     let name = program.rsplit('/').next().unwrap_or(program);
     super::ownership::WRAPPERS.contains(&name) || is_script(program)
 }
 
 fn is_script(path: &str) -> bool {
     read_start(Path::new(path), 2).is_some_and(|start| start == b"#!")
-}
-
-/// Describes how the unit's command line differs from that of the running process, as in "with `2`
-/// instead of `1`".
-fn describe_argument_change(running: &[String], unit_args: &str) -> String {
-    let unit_args: Vec<&str> = unit_args.split(' ').collect();
-    let running: Vec<&str> = running.iter().flat_map(|word| word.split(' ')).collect();
-    let difference = |these: &[&str], those: &[&str]| {
-        let difference = these.iter().filter(|word| !those.contains(word));
-        difference.copied().collect::<Vec<_>>().join(" ")
-    };
-    match (
-        difference(&unit_args, &running),
-        difference(&running, &unit_args),
-    ) {
-        (added, removed) if added.is_empty() && removed.is_empty() => {
-            "with its arguments in a different order".to_owned()
-        }
-        (added, removed) if removed.is_empty() => {
-            format!("with the additional arguments `{added}`")
-        }
-        (added, removed) if added.is_empty() => format!("without `{removed}`"),
-        (added, removed) => format!("with `{added}` instead of `{removed}`"),
-    }
 }
 
 /// Returns the names of the unit's variables that are missing or different in the process. The
@@ -144,17 +124,22 @@ fn changed_variables(
         .collect()
 }
 
-/// Splits a list that systemd printed. It quotes words that contain spaces, and escapes quotes and
-/// backslashes with a backslash.
-fn words(text: &str) -> Vec<String> {
-    let (mut words, mut word, mut quoted) = (Vec::new(), String::new(), false);
+/// Splits a list in systemd's syntax. Numeric escape sequences are not decoded.
+pub fn words(text: &str) -> Vec<String> {
+    let (mut words, mut word, mut quote) = (Vec::new(), String::new(), None);
     let mut characters = text.chars();
     while let Some(character) = characters.next() {
         match character {
-            '"' => quoted = !quoted,
-            '\\' => word.extend(characters.next()),
-            ' ' if !quoted => words.push(std::mem::take(&mut word)),
-            character => word.push(character),
+            '\\' => word.extend(characters.next().map(|escaped| match escaped {
+                'n' => '\n',
+                't' => '\t',
+                's' => ' ',
+                other => other,
+            })),
+            _ if quote == Some(character) => quote = None,
+            '"' | '\'' if quote.is_none() => quote = Some(character),
+            ' ' | '\t' if quote.is_none() => words.push(std::mem::take(&mut word)),
+            _ => word.push(character),
         }
     }
     words.push(word);

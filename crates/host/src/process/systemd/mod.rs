@@ -6,6 +6,7 @@
 
 mod drift;
 pub(super) mod drop_in;
+mod next_start;
 mod ownership;
 pub(super) mod program;
 mod setup;
@@ -19,14 +20,16 @@ use futures_util::future::BoxFuture;
 use tokio::process::Command;
 
 use self::drift::DirectProcess;
+pub use self::drift::words;
 use self::drop_in::DropIn;
 pub use self::ownership::{started_process, unit_of};
 use self::stop_guard::StopGuard;
 use super::detect::DetectedManager;
 use super::external::{ServiceBackend, ServiceState, ServiceStatus, run};
+use super::launch::Launch;
 use super::launch_inputs::LaunchInputs;
 use super::relocation::Relocation;
-use super::{Error, ServiceChange, proc};
+use super::{Declared, Error, ServiceChange, proc};
 use crate::installation::install::Install;
 use crate::storage::files;
 
@@ -328,6 +331,18 @@ impl ServiceBackend for Systemd {
         })
     }
 
+    fn declared<'a>(
+        &'a self,
+        install: &'a Install,
+        running: &'a Launch,
+    ) -> BoxFuture<'a, Result<Declared, Error>> {
+        Box::pin(async move {
+            Ok(Declared::Unit(Box::new(
+                self.next_start(install, running).await?,
+            )))
+        })
+    }
+
     fn active_dependents(&self) -> BoxFuture<'_, Result<BTreeSet<String>, Error>> {
         Box::pin(async move {
             let wanted = format!("ActiveState,{}", DEPENDENTS.join(","));
@@ -450,7 +465,10 @@ mod tests {
             "{variables}"
         );
         let arguments = direct_status(ACTIVE, "/x/db --port 2").drift.unwrap();
-        assert!(arguments.contains("with `1` instead of `2`"), "{arguments}");
+        assert!(
+            arguments.contains("with `--port 1` instead of `--port 2`"),
+            "{arguments}"
+        );
     }
 
     #[test]

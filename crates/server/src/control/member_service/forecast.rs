@@ -83,14 +83,23 @@ impl MemberService {
             };
             node.forecast = forecast.under(&spec.data);
             // The hosts' cautions already have the other causes.
-            Some(format!(
-                "on {}: {}",
-                node.node,
-                node.forecast.erasure_warning()?
+            let mut cautions = Vec::from_iter(node.forecast.erasure_warning());
+            if spec.kind() != Kind::Rollback {
+                let is_restart = spec.kind() == Kind::Restart;
+                cautions.extend(
+                    node.forecast
+                        .settings
+                        .cautions(is_restart, spec.strategy.allow_drift),
+                );
+            }
+            Some(Vec::from_iter(
+                cautions.iter().map(|it| format!("on {}: {it}", node.node)),
             ))
         });
         let warnings = join_all(requests).await;
         deduct_skipped_waits(preview, spec, state.head.version);
-        preview.cautions.extend(warnings.into_iter().flatten());
+        preview
+            .cautions
+            .extend(warnings.into_iter().flatten().flatten());
     }
 }

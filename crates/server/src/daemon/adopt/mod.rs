@@ -9,6 +9,7 @@
 mod claims;
 pub mod credentials;
 mod discovery;
+mod ecosystem;
 mod naming;
 mod node;
 mod ports;
@@ -60,7 +61,8 @@ pub struct GeneratedConfig {
     /// A description of what was detected, as lines to show the user.
     pub summary: Vec<String>,
     pub config: String,
-    /// The path and contents of the environment file, if the database needs variables to restart.
+    /// The path and contents of the file with the database's variables: the built-in supervisor's
+    /// environment file, or the evaluation of PM2's ecosystem file.
     pub environment: Option<(PathBuf, String)>,
     /// The login in the database's environment. It has not been tested.
     pub environment_login: Option<Credentials>,
@@ -310,6 +312,11 @@ fn generate(
         set_string(&mut database_table, "data_dir", data_dir.display());
     }
     let environment = configure_manager(&mut database_table, database, &path)?;
+    if matches!(database.manager, DetectedManager::Pm2 { .. }) && !is_adopted {
+        summary.push(ecosystem::describe(
+            database_table.get("ecosystem_file").and_then(Value::as_str),
+        ));
+    }
     // Assemble the file, omitting empty tables.
     let mut document = Table::new();
     for (key, table) in [
@@ -406,6 +413,10 @@ fn configure_manager(
             set_string(database_table, "manager", "pm2");
             set_string(database_table, "unit", name);
             set_string(database_table, "pm2_home", home.display());
+            if let Some((file, evaluation)) = ecosystem::find(database, name, home, config) {
+                set_string(database_table, "ecosystem_file", file.path.display());
+                return Ok(Some((file.adopted, evaluation)));
+            }
         }
         DetectedManager::Other { program } => {
             return Err(format!(

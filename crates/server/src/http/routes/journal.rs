@@ -46,6 +46,8 @@ struct JournalFilter {
     by: Option<NodeName>,
     since_ms: Option<u64>,
     until_ms: Option<u64>,
+    /// The log index at which the cluster's clock last went back.
+    corrected_index: u64,
     /// Omit minor records, which have no human-readable description.
     brief: bool,
     /// Omit the steps of individual nodes and leader changes.
@@ -78,6 +80,8 @@ async fn list(call: Call) -> Result<Journal, Problem> {
         from = plan.created_index.checked_sub(1).map(|index| (index, 0));
     }
     let scanned = call.api.core.journal(order, from, scan_limit).await?;
+    let state = call.api.core.read(Consistency::Local).await?.state;
+    filter.corrected_index = state.head.clock_history.corrected_index;
     let may_have_more = scanned.len() == scan_limit;
     let page = filter.page(order, &scanned, limit, may_have_more);
     Ok(Journal {
@@ -135,6 +139,7 @@ impl JournalFilter {
             by: call.query.parsed("by", Kind::MalformedName)?,
             since_ms: moment("since")?,
             until_ms: moment("until")?,
+            corrected_index: 0,
             brief: brief.unwrap_or_default(),
             overview: overview.unwrap_or_default(),
         })
@@ -161,13 +166,16 @@ impl JournalFilter {
             && !(self.overview && is_step(&record.fact))
     }
 
-    /// Returns true if `record` is past the requested time range in this order. No later record can
-    /// match, because the replicated clock never goes backwards.
+    /// Returns true if `record` is past the requested time range in this order.
+    ///
+    /// Records from a clock jump are dated too late. They therefore cannot end a forward scan, and
+    /// those that precede a record from before `since_ms` did not happen in the range.
     fn is_past_range(&self, order: Order, record: &Record) -> bool {
         match order {
             Order::Newest => self
                 .since_ms
                 .is_some_and(|since_ms| record.wall_ms < since_ms),
+            Order::Oldest if record.index < self.corrected_index => false,
             Order::Oldest => self
                 .until_ms
                 .is_some_and(|until_ms| record.wall_ms > until_ms),
@@ -252,6 +260,19 @@ mod tests {
         let page = filter.page(Order::Oldest, &oldest, 5, false);
         assert_eq!(indexes_and_cursor(&page), (vec![3], None));
         assert_eq!(page.seen, Some(JournalCursor(10, 0)));
+    }
+
+    #[test]
+    fn record_from_a_clock_jump_does_not_end_the_time_range() {
+        let filter = JournalFilter {
+            until_ms: Some(4_000),
+            corrected_index: 3,
+            ..JournalFilter::default()
+        };
+        let mut scanned = records(1..=6);
+        Arc::make_mut(&mut scanned[1]).wall_ms = 900_000;
+        let page = filter.page(Order::Oldest, &scanned, 9, true);
+        assert_eq!(indexes_and_cursor(&page), (vec![1, 3, 4], None));
     }
 
     #[test]

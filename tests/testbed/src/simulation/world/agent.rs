@@ -210,6 +210,7 @@ impl World {
     pub fn probe(&mut self, id: MemberId) {
         let now = self.now;
         let database = self.database(id);
+        let changed_settings = self.probe_settings(id, database.healthy);
         let member = self.member(id);
         // As under PM2, only a probe that finds no process has to query the manager.
         let inspected_ms = match member.host.model.running {
@@ -231,6 +232,7 @@ impl World {
             replication: self.replication(id),
             manager: ManagerStatus {
                 restarts: member.host.manager_restarts,
+                changed_settings,
                 ..ManagerStatus::default()
             },
         };

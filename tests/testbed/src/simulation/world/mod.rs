@@ -20,6 +20,7 @@ pub mod log;
 pub mod member;
 pub mod primary;
 pub mod quorum;
+pub mod settings;
 pub mod statements;
 
 mod approvers;

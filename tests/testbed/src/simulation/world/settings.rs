@@ -10,7 +10,7 @@ use aegis_updates_core::base::ids::{MemberId, PlanId};
 use aegis_updates_core::data::host::Fence;
 use aegis_updates_core::host_machine::{DataEffect, Effect, Work};
 use aegis_updates_core::plans::progress::Step;
-use aegis_updates_core::settings::{Direction, EditPhase};
+use aegis_updates_core::settings::{Direction, EditPhase, Moment};
 
 use super::World;
 use super::host::Behaviour;
@@ -78,17 +78,22 @@ impl World {
                     member.host.data.settings.stage(work.intent.plan);
                 }
             }
-            Effect::Stop { .. } => self.choose_settings(id),
+            &Effect::Stop { stays_down, .. } => {
+                self.choose_settings(id, Moment::Stop { stays_down })
+            }
             Effect::Start { .. } => {
-                self.choose_settings(id);
-                self.check_settings_restored(id);
+                let is_running = member.host.model.running.is_some();
+                self.choose_settings(id, Moment::Start { is_running });
+                if !is_running {
+                    self.check_settings_restored(id);
+                }
             }
             _ => {}
         }
     }
 
     /// Gives the process manager the settings for its next start.
-    fn choose_settings(&mut self, id: MemberId) {
+    fn choose_settings(&mut self, id: MemberId, moment: Moment) {
         let index = self.index_of(id);
         let member = &mut self.members[index];
         let (settings, fence) = (&mut member.host.data.settings, &member.host.data.fence);
@@ -97,6 +102,9 @@ impl World {
         };
         let work = member.agent.disk.work.as_ref();
         let direction = Direction::of(work, *plan, member.host.model.installed);
+        if !direction.is_due(moment) {
+            return;
+        }
         *phase = phase.at_restart(direction, fence.clone());
         self.trace.record(
             self.now,

@@ -1,0 +1,64 @@
+//! Connects the executor's restarts and probes to `protection::settings`.
+
+use aegis_updates_core::fleet::observation::IntentResult;
+use aegis_updates_core::host_machine::{Failure, HealthProbe, ManagerStatus, Phase, Work};
+use aegis_updates_core::plans::progress::Step;
+use aegis_updates_core::settings::Moment;
+
+use super::Executor;
+use super::failures::process_failure;
+
+impl Executor {
+    pub(super) async fn select_settings(&self, moment: Moment) -> Result<(), Failure> {
+        let Some(protector) = &self.protector else {
+            return Ok(());
+        };
+        let Some(installed) = self.installed().await.map_err(process_failure)? else {
+            return Ok(());
+        };
+        let work = self.latest.borrow().work().cloned();
+        Box::pin(protector.select_settings(work.as_ref(), installed, moment)).await
+    }
+
+    pub(super) async fn settle_settings(&self) {
+        let is_serving = {
+            let latest = self.latest.borrow();
+            let is_restarted = |(work, probe): (&Work, &HealthProbe)| {
+                work.phase != Phase::At(Step::Restarting)
+                    && probe.at_ms > work.since_ms
+                    && probe.database.healthy
+            };
+            latest
+                .work()
+                .zip(latest.probe.as_ref())
+                .is_some_and(is_restarted)
+        };
+        if let Some(protector) = self.protector.as_ref().filter(|_| is_serving) {
+            protector.settle_settings().await;
+        }
+    }
+
+    /// Adds the changed settings to a probe, from the node's update until it is back in rotation.
+    pub(super) fn with_settings(&self, status: ManagerStatus) -> ManagerStatus {
+        let latest = self.latest.borrow();
+        let is_out = latest.ledger.as_ref().is_some_and(|it| !it.ready);
+        let work = latest.work().filter(|work| match &work.phase {
+            Phase::Answered { answer, .. } => {
+                is_out && work.past_commit_point && matches!(answer, IntentResult::Failed { .. })
+            }
+            _ => true,
+        });
+        ManagerStatus {
+            changed_settings: work.and_then(|work| self.protector.as_ref()?.changed_settings(work)),
+            failure: status.failure.map(|text| self.redact(text)),
+            ..status
+        }
+    }
+
+    pub(super) fn redact(&self, text: String) -> String {
+        self.protector
+            .as_ref()
+            .map(|it| it.redact(&text))
+            .unwrap_or(text)
+    }
+}

@@ -1,0 +1,38 @@
+//! Inspects the data directory that an edit gives to a database that had none.
+
+use std::fs;
+
+use rustix::fs::{Access, AtFlags, CWD, accessat};
+use serde::{Deserialize, Serialize};
+
+use super::file_jobs::Location;
+use crate::system::session::as_user;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NewDirectory {
+    Usable,
+    /// It may hold another database's files.
+    NotEmpty,
+    /// Aegis would ignore its failed saves.
+    NotWritable,
+}
+
+/// Blocking.
+pub(super) fn inspect(Location { path, owner, .. }: &Location) -> NewDirectory {
+    let is_empty = |mut entries: fs::ReadDir| {
+        entries.all(|it| it.is_ok_and(|it| it.file_name() == "lost+found"))
+    };
+    if path.exists() && !fs::read_dir(path).is_ok_and(is_empty) {
+        return NewDirectory::NotEmpty;
+    }
+    let nearest = path.ancestors().find(|it| it.exists()).unwrap_or(path);
+    let other_user = owner
+        .as_ref()
+        .filter(|it| it.user != rustix::process::geteuid().as_raw());
+    match as_user(other_user, || {
+        Ok(accessat(CWD, nearest, Access::WRITE_OK, AtFlags::EACCESS)?)
+    }) {
+        Ok(()) => NewDirectory::Usable,
+        Err(_) => NewDirectory::NotWritable,
+    }
+}

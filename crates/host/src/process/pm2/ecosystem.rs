@@ -1,0 +1,157 @@
+//! Finds and evaluates an application's ecosystem file.
+//!
+//! The file is code, even if it is named `.json`. It is evaluated only for `adopt`, a preview or a
+//! plan, as PM2's user and with a time limit.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use aegis_updates_core::settings::Settings;
+use rustix::fs::Mode;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::{App, pm2_daemon};
+use crate::process::launch::Launch;
+use crate::storage::{files, guarded};
+use crate::system::output;
+
+const TIME_LIMIT: Duration = Duration::from_secs(10);
+/// PM2 does not record an application's file, so `find` tries these names.
+const USUAL_NAMES: [&str; 9] = [
+    "ecosystem.config.js",
+    "ecosystem.config.cjs",
+    "ecosystem.config.mjs",
+    "ecosystem.json",
+    "ecosystem.yml",
+    "ecosystem.yaml",
+    "pm2.config.js",
+    "process.json",
+    "process.yml",
+];
+
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct EcosystemFile {
+    pub path: PathBuf,
+    /// Where `adopt` stores its evaluation.
+    pub adopted: PathBuf,
+}
+
+/// What the file declares for one application. It has no `Debug`, because it holds secrets.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Evaluation {
+    pub settings: Settings,
+    /// The variables of each `env_NAME`, which `pm2 start --env NAME` adds.
+    pub profiles: BTreeMap<String, BTreeMap<String, String>>,
+    /// Every key except `args` and `env`.
+    pub other: BTreeMap<String, String>,
+    /// The variables, and `args`, whose value depends on the shell or differs in each evaluation.
+    pub computed: BTreeSet<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum EvaluationError {
+    #[error("PM2 is not running, or `pm2` is not on its PATH")]
+    NoPm2,
+    #[error("it does not exist")]
+    Missing,
+    #[error("PM2 runs as root, and another user can change the file or a directory above it")]
+    Untrusted,
+    #[error("it did not finish within {TIME_LIMIT:?}")]
+    TimedOut,
+    #[error("Node.js ended without a result")]
+    NoResult,
+    /// The name of a JavaScript error.
+    #[error("it fails with {0}")]
+    Throws(String),
+    #[error("it has no application with the name in `database.unit`")]
+    NoSuchApp,
+}
+
+impl EcosystemFile {
+    /// `config` is the path of the node's configuration file.
+    pub fn new(path: PathBuf, config: &Path) -> Self {
+        Self {
+            path,
+            adopted: config.with_extension("ecosystem"),
+        }
+    }
+}
+
+/// Looks in the directory from which the application was started, in its working directory and above
+/// its binary.
+pub async fn find(app: &App, launch: &Launch, binary: &Path) -> Option<(PathBuf, Evaluation)> {
+    let user = pm2_daemon(&app.home)?.owner.user;
+    let started_in = launch
+        .environment
+        .get("PWD")
+        .map(Path::new)
+        .filter(|it| it.is_absolute());
+    let directories = started_in
+        .into_iter()
+        .chain([launch.working_dir.as_path()])
+        .chain(binary.ancestors());
+    let mut tried = BTreeSet::new();
+    for path in directories.flat_map(|it| USUAL_NAMES.map(|name| it.join(name))) {
+        // No operator has named this file, so it must not be another user's.
+        if tried.insert(path.clone())
+            && guarded::is_controlled_by(&path, user)
+            && let Ok(evaluation) = evaluate(app, &path).await
+        {
+            return Some((path, evaluation));
+        }
+    }
+    None
+}
+
+/// Blocks briefly. The daemon calls it in its root helper, because its sandbox may hide the file.
+pub(crate) async fn evaluate(app: &App, path: &Path) -> Result<Evaluation, EvaluationError> {
+    let daemon = pm2_daemon(&app.home).ok_or(EvaluationError::NoPm2)?;
+    let pm2 = daemon.find_cli().ok_or(EvaluationError::NoPm2)?;
+    if !path.is_file() {
+        return Err(EvaluationError::Missing);
+    }
+    if daemon.owner.user == 0 && !only_root_can_change(path) {
+        return Err(EvaluationError::Untrusted);
+    }
+    let mut command = daemon.command(Path::new("node"), &app.home);
+    command
+        .args(["-e", include_str!("ecosystem.js"), "--"])
+        .arg(pm2)
+        .arg(path)
+        .arg(&app.name);
+    let output = timeout(
+        TIME_LIMIT,
+        output::capture(command.current_dir(files::parent(path))),
+    )
+    .await;
+    let output = output
+        .map_err(|_| EvaluationError::TimedOut)?
+        .map_err(|_| EvaluationError::NoResult)?;
+    // The file can print lines of its own.
+    let text = String::from_utf8_lossy(&output.stdout);
+    let result = text
+        .lines()
+        .rev()
+        .find_map(|line| serde_json::from_str(line).ok());
+    result.unwrap_or(Err(EvaluationError::NoResult))
+}
+
+fn only_root_can_change(path: &Path) -> bool {
+    let is_closed = |part: &Path| {
+        part.metadata().is_ok_and(|it| {
+            let mode = Mode::from_raw_mode(it.mode());
+            let is_shared = mode.contains(Mode::WOTH) || mode.contains(Mode::WGRP) && it.gid() != 0;
+            it.uid() == 0 && (!is_shared || it.is_dir() && mode.contains(Mode::SVTX))
+        })
+    };
+    guarded::is_controlled_by(path, 0)
+        && path
+            .canonicalize()
+            .is_ok_and(|resolved| path.ancestors().chain(resolved.ancestors()).all(is_closed))
+}

@@ -1,0 +1,189 @@
+//! What an operator is told about changed settings. No message has the value of a variable.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_core::host_machine::{Failure, FailureKind};
+
+use super::next::{NextStart, Source};
+use crate::process::pm2::App;
+use crate::process::systemd::shell_quote;
+use crate::process::{self, Hidden, pm2_shell_command};
+
+const MOVE_ADVICE: &str = "Revert the edit, or see docs/reference/settings.md to move the node";
+
+/// A fact about the settings that does not stop a plan by itself.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Note {
+    #[error("the rehearsal uses the running settings, because {0}")]
+    Hidden(Hidden),
+    #[error(
+        "{0} has changed on disk, and a restart applies that only after `systemctl daemon-reload`"
+    )]
+    NotLoaded(String),
+    #[error(
+        "no ecosystem file is known, so PM2 keeps its stored settings. For later edits, set \
+         `database.ecosystem_file` as docs/reference/settings.md describes. To apply one now, {0}"
+    )]
+    NoFile(ByHand),
+    #[error(
+        "the ecosystem file {} cannot be evaluated, so no edit of it is applied: {why}. Correct that, or remove \
+         `database.ecosystem_file`", .path.display()
+    )]
+    NotEvaluated { path: PathBuf, why: Unknown },
+    #[error("a plan cannot apply the edit of {} in the ecosystem file. To apply it, {}", quote_keys(.0), .1)]
+    NotApplied(BTreeSet<String>, ByHand),
+    #[error(
+        "PM2 keeps its own value of {}, which differed from the ecosystem file's before any edit. To use the file's, {}",
+        quote_keys(.0), .1
+    )]
+    Differs(BTreeSet<String>, ByHand),
+    /// `detail` is worded to follow "the database".
+    #[error("with the new settings, the old binary {detail}. {advice}")]
+    OldBinaryFails {
+        detail: String,
+        advice: &'static str,
+    },
+    #[error("the old binary could not be tried with the new settings: {0}")]
+    OldBinaryNotTried(Unknown),
+}
+
+/// The commands with which an operator applies an ecosystem file.
+#[derive(Debug)]
+pub(crate) struct ByHand {
+    pub app: App,
+    pub path: Option<PathBuf>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("{0}; revert the edit, or add `--allow-drift` to apply it")]
+    Drift(Box<NextStart>),
+    #[error(
+        "the new settings change --port from {from} to {to}, which a plan cannot do. {MOVE_ADVICE}"
+    )]
+    Port { from: String, to: String },
+    #[error(
+        "the new settings change --data-dir from {} to {}, so the database would start without its data. {MOVE_ADVICE}",
+        .from.display(), .to.as_deref().unwrap_or(Path::new("none")).display()
+    )]
+    DataDir { from: PathBuf, to: Option<PathBuf> },
+    #[error("the new --data-dir {} is not empty. Choose another directory, or move its files away", .0.display())]
+    NotEmpty(PathBuf),
+    #[error("the database's user cannot write to the new --data-dir; run `install -d -o {user} {}`", quote_path(.path))]
+    NotWritable { path: PathBuf, user: u32 },
+    #[error("the unit would not start, because {0}")]
+    CannotStart(Hidden),
+    #[error(transparent)]
+    NotEvaluated(Note),
+    #[error("cannot read the settings of the next start: {0}")]
+    Manager(#[from] process::Error),
+    #[error("cannot save the new settings: {0}")]
+    NotSaved(Unknown),
+    #[error("cannot check the settings of the next start: {0}")]
+    Unknown(#[from] Unknown),
+}
+
+impl Note {
+    pub const fn is_hidden(&self) -> bool {
+        matches!(self, Self::Hidden(_))
+    }
+
+    /// Whether this describes no edit, and so matters only if the plan's purpose is to apply one.
+    pub const fn concerns_only_restarts(&self) -> bool {
+        matches!(self, Self::NoFile(_) | Self::Differs(..))
+    }
+}
+
+impl Source {
+    /// Tells an operator how to return to a binary that does not start with the new settings.
+    pub(super) const fn rollback_advice(&self) -> &'static str {
+        match self {
+            Self::Ecosystem { .. } => {
+                "Once the node has served, a rollback keeps them: revert the edit and roll the old release with \
+                 --allow-downgrade --allow-drift instead"
+            }
+            _ => {
+                "A rollback keeps the edited unit, so revert the edit and run `systemctl daemon-reload` first"
+            }
+        }
+    }
+}
+
+impl NextStart {
+    /// Names the edit as a possible cause of a failure. Returns `None` if nothing changes.
+    pub(super) fn suspicion(&self) -> Option<String> {
+        self.description.as_ref()?;
+        let reload = match self.source {
+            Source::Unit(_) => ", and run `systemctl daemon-reload`",
+            Source::Ecosystem { .. } => ", and apply that with --allow-drift",
+            _ => "",
+        };
+        Some(format!(
+            "{self}. If that is the cause, correct or revert the edit{reload}"
+        ))
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        let kind = match &refusal {
+            Refusal::Unknown(why) | Refusal::NotSaved(why) if why.is_disk_full() => {
+                FailureKind::DiskFull
+            }
+            Refusal::Manager(_) | Refusal::Unknown(_) => FailureKind::Transient,
+            _ => FailureKind::Permanent,
+        };
+        Self {
+            is_own: true,
+            ..Self::new(kind, refusal.to_string())
+        }
+    }
+}
+
+impl fmt::Display for NextStart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.source {
+            Source::Unknown | Source::Configuration => f.write_str("the configuration")?,
+            Source::Unit(unit) => f.write_str(unit)?,
+            Source::Ecosystem { path, .. } => write!(f, "the ecosystem file {}", path.display())?,
+        }
+        write!(
+            f,
+            " now starts the database {}",
+            self.description.as_deref().unwrap_or("as before")
+        )
+    }
+}
+
+impl fmt::Debug for NextStart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl fmt::Display for ByHand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (pm2, name) = (
+            pm2_shell_command(&self.app.home),
+            shell_quote(&self.app.name),
+        );
+        let file = quote_path(self.path.as_deref().unwrap_or(Path::new("/PATH/TO/FILE")));
+        write!(
+            f,
+            "run `aegis-updates node drain NODE --reason settings`, then, with your usual --env, `test -f {file} && \
+             {pm2} restart {name} --kill-timeout 300000 && {pm2} delete {name} && {pm2} start {file} --only {name} && \
+             {pm2} save`, then `aegis-updates node undrain NODE`"
+        )
+    }
+}
+
+fn quote_path(path: &Path) -> String {
+    shell_quote(&path.to_string_lossy())
+}
+
+fn quote_keys(keys: &BTreeSet<String>) -> String {
+    Vec::from_iter(keys.iter().map(|key| format!("`{key}`"))).join(", ")
+}

@@ -1,0 +1,192 @@
+//! Finds the settings of the database's next start, for a preview or a plan.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use aegis_updates_core::settings::{Edit, Settings, mask_values};
+use serde::{Deserialize, Serialize};
+
+use super::ecosystem;
+use super::messages::{Note, Refusal};
+use crate::helper::Job;
+use crate::helper::file_jobs::Location;
+use crate::helper::new_directory::NewDirectory;
+use crate::process::launch::{Launch, argument};
+use crate::process::pm2::ecosystem::Evaluation;
+use crate::process::pm2::{App, StoredApp};
+use crate::process::{Declared, Error, Hidden, ProcessManager, UnitStart};
+use crate::protection::launcher::Helper;
+
+const AEGIS_DEFAULT_PORT: &str = "9090";
+
+/// The next start, and how it differs from the current one.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct NextStart {
+    pub source: Source,
+    /// What the rehearsal uses. These are the running settings if the next ones are hidden.
+    pub launch: Launch,
+    /// The settings to which `edit` applies.
+    pub before: Settings,
+    pub edit: Edit,
+    /// Describes the change in words that follow "starts". `None` if nothing changes.
+    pub description: Option<String>,
+}
+
+/// Where an operator edits the settings.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Source {
+    Unknown,
+    /// The daemon's configuration, for the built-in supervisor.
+    Configuration,
+    Unit(String),
+    Ecosystem {
+        app: App,
+        path: PathBuf,
+        earlier: Box<Evaluation>,
+        current: Box<Evaluation>,
+    },
+}
+
+impl NextStart {
+    fn new(source: Source, running: &Launch, launch: Launch) -> Self {
+        let before = running.settings();
+        let edit = Edit::between(&before, &launch.settings());
+        Self {
+            source,
+            launch,
+            description: edit.describe(&before),
+            before,
+            edit,
+        }
+    }
+
+    pub(super) fn configured(running: &Launch, mut launch: Launch, is_changed: bool) -> Self {
+        // Settings that name no user must not make a trial run as the daemon's.
+        launch.owner = launch.owner.or_else(|| running.owner.clone());
+        if !is_changed {
+            return Self::new(Source::Configuration, &launch.clone(), launch);
+        }
+        // A process that was started by hand has the variables of a login session.
+        let variables: BTreeMap<_, _> = running.database_variables().collect();
+        let mut comparable = running.clone();
+        comparable.environment.retain(|name, _| {
+            variables.contains_key(name) || launch.environment.contains_key(name)
+        });
+        Self::new(Source::Configuration, &comparable, launch)
+    }
+
+    /// Asks an external process manager.
+    pub async fn declared(
+        manager: &dyn ProcessManager,
+        helper: &Helper,
+        running: &Launch,
+    ) -> Result<(Self, Vec<Note>), Error> {
+        Ok(match manager.declared(running).await? {
+            Declared::Nothing => (
+                Self::new(Source::Unknown, running, running.clone()),
+                Vec::new(),
+            ),
+            Declared::Unit(start) => Self::of_unit(*start, running),
+            Declared::Pm2(stored) => Self::of_app(*stored, helper, running).await,
+        })
+    }
+
+    fn of_unit(start: UnitStart, running: &Launch) -> (Self, Vec<Note>) {
+        let mut notes = Vec::from_iter(
+            start
+                .needs_reload
+                .then(|| Note::NotLoaded(start.unit.clone())),
+        );
+        notes.extend(start.launch.clone().err().map(Note::Hidden));
+        let launch = start.launch.unwrap_or_else(|_| running.clone());
+        let mut next = Self::new(Source::Unit(start.unit), running, launch);
+        // systemd may have expanded a variable into an argument.
+        let values = running
+            .database_variables()
+            .chain(next.launch.database_variables());
+        let values = values
+            .filter(|(name, _)| !name.ends_with("_DIRECTORY"))
+            .map(|(_, value)| value.as_str());
+        next.description = next.description.map(|text| mask_values(&text, values));
+        if !start.changed_inputs.is_empty() {
+            next.description = Some(format!(
+                "with a changed {}",
+                start.changed_inputs.join(" and ")
+            ));
+        }
+        (next, notes)
+    }
+
+    async fn of_app(stored: StoredApp, helper: &Helper, running: &Launch) -> (Self, Vec<Note>) {
+        let (source, edit, mut notes) = match ecosystem::find_edit(&stored, helper).await {
+            Ok(found) => found,
+            Err(note) => (Source::Unknown, Edit::default(), vec![note]),
+        };
+        notes.extend((!stored.is_direct).then_some(Note::Hidden(Hidden::Wrapper)));
+        let (launch, before) = (stored.launch(running, &edit), stored.settings);
+        (
+            Self {
+                source,
+                launch,
+                description: edit.describe(&before),
+                before,
+                edit,
+            },
+            notes,
+        )
+    }
+
+    /// Refuses a change that would take the database away from its clients or its data.
+    pub async fn check(
+        &self,
+        running: &Launch,
+        is_aegis: bool,
+        helper: &Helper,
+    ) -> Result<(), Refusal> {
+        let (before, after) = (
+            &self.before.arguments,
+            &self.before.with(&self.edit).arguments,
+        );
+        // Another database may give the short flags a different meaning.
+        let value =
+            |arguments, flags: [&str; 2]| argument(arguments, &flags[..=usize::from(is_aegis)]);
+        let [from, to] = [before, after]
+            .map(|it| value(it, ["--port", "-p"]).or(is_aegis.then(|| AEGIS_DEFAULT_PORT.into())));
+        if let Some((from, to)) = from.zip(to).filter(|(from, to)| from != to) {
+            return Err(Refusal::Port { from, to });
+        }
+        let directory = |arguments, launch: &Launch| {
+            Some(
+                launch
+                    .working_dir
+                    .join(value(arguments, ["--data-dir", "-d"])?),
+            )
+        };
+        match (directory(before, running), directory(after, &self.launch)) {
+            (Some(from), to) if !to.as_ref().is_some_and(|to| is_same_directory(&from, to)) => {
+                Err(Refusal::DataDir { from, to })
+            }
+            (None, Some(path)) if is_aegis => self.check_new_directory(path, helper).await,
+            _ => Ok(()),
+        }
+    }
+
+    async fn check_new_directory(&self, path: PathBuf, helper: &Helper) -> Result<(), Refusal> {
+        let location = Location::bare(path.clone(), &self.launch);
+        match helper.run(Job::InspectNewDirectory(location)).await? {
+            NewDirectory::Usable => Ok(()),
+            NewDirectory::NotEmpty => Err(Refusal::NotEmpty(path)),
+            NewDirectory::NotWritable => {
+                let user = self.launch.owner.as_ref().map_or(0, |it| it.user);
+                Err(Refusal::NotWritable { path, user })
+            }
+        }
+    }
+}
+
+pub(super) fn is_same_directory(one: &Path, other: &Path) -> bool {
+    one == other
+        || one
+            .canonicalize()
+            .is_ok_and(|one| other.canonicalize().is_ok_and(|other| one == other))
+}

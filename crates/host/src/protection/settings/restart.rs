@@ -1,0 +1,117 @@
+//! Gives PM2 an edit, or takes it back, around a restart. `EditPhase` makes the decisions.
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_core::host_machine::{Failure, Work};
+use aegis_updates_core::settings::{Direction, Edit, EditPhase, Moment};
+
+use super::ecosystem::set_baseline;
+use super::messages::Refusal;
+use super::{Source, Staged};
+use crate::helper::Job;
+use crate::process::ServiceChange;
+use crate::protection::Protector;
+use crate::protection::session::Session;
+
+impl Protector {
+    /// Chooses the settings with which `binary` starts. Runs before each stop and each start.
+    pub async fn select_settings(
+        &self,
+        work: Option<&Work>,
+        binary: Digest,
+        moment: Moment,
+    ) -> Result<(), Failure> {
+        self.process.set_edit(Edit::default());
+        let Err(why) = self.try_select(work, binary, moment).await else {
+            return Ok(());
+        };
+        if work.is_some_and(|it| {
+            !it.is_answered() && Direction::of(work, it.intent.plan, binary) == Direction::Forward
+        }) {
+            return Err(Refusal::NotSaved(why).into());
+        }
+        // A full disk must not keep a rollback from starting the database.
+        tracing::warn!(%why, "cannot save the previous settings; run `pm2 save` once the database is up");
+        Ok(())
+    }
+
+    async fn try_select(
+        &self,
+        work: Option<&Work>,
+        binary: Digest,
+        moment: Moment,
+    ) -> Result<(), Unknown> {
+        let mut session = Session::open(self).await?;
+        let Some(staged) = session.state.settings.as_mut().filter(|it| it.has_change()) else {
+            return Ok(());
+        };
+        let direction = Direction::of(work, staged.plan, binary);
+        if !direction.is_due(moment) {
+            return Ok(());
+        }
+        staged.phase = staged.phase.at_restart(direction, self.control().fence());
+        staged.was_tried |= direction == Direction::Forward;
+        let Staged {
+            next, phase, undo, ..
+        } = staged.clone();
+        let (app, edit, baseline) = match (next.source, phase) {
+            (Source::Ecosystem { app, current, .. }, _) if direction == Direction::Forward => {
+                (app, next.edit, current)
+            }
+            (Source::Ecosystem { app, earlier, .. }, EditPhase::Restoring) => (app, undo, earlier),
+            _ => return session.persist().await,
+        };
+        self.process.set_edit(edit.clone());
+        session.persist().await?;
+        if !edit.is_empty() {
+            self.helper
+                .run::<()>(Job::ChangeService(ServiceChange::SaveEdit(app, edit)))
+                .await?;
+        }
+        set_baseline(&self.helper, &baseline).await
+    }
+
+    /// Records that the database is healthy outside a restart. The next call repeats a failure.
+    pub async fn settle_settings(&self) {
+        let settled = |it: &Staged| it.phase.when_healthy(self.control().fence().as_ref());
+        let is_due = |it: &Staged| {
+            !matches!(it.phase, EditPhase::Staged | EditPhase::Kept) && settled(it) != it.phase
+        };
+        if !self.memory.settings.borrow().as_ref().is_some_and(is_due) {
+            return;
+        }
+        if let Some(Ok(mut session)) = Session::try_open(self).await
+            && let Some(staged) = &mut session.state.settings
+        {
+            staged.phase = settled(staged);
+            let _ = session.persist().await;
+        }
+    }
+
+    /// Returns `ManagerStatus::changed_settings`.
+    pub fn changed_settings(&self, work: &Work) -> Option<String> {
+        let staged = self.memory.settings.borrow();
+        let staged = staged.as_ref().filter(|it| it.plan == work.intent.plan)?;
+        let is_undone = match staged.next.source {
+            Source::Unit(_) => false,
+            Source::Ecosystem { .. } => work.is_rollback() && staged.phase != EditPhase::Kept,
+            Source::Unknown | Source::Configuration => work.is_rollback(),
+        };
+        staged.next.suspicion().filter(|_| !is_undone)
+    }
+
+    /// Removes the values of the newest edit from a text that may quote the database's log.
+    pub fn redact(&self, text: &str) -> String {
+        let staged = self.memory.settings.borrow();
+        staged
+            .as_ref()
+            .map_or_else(|| text.to_owned(), |it| it.next.edit.redact(text))
+    }
+}
+
+impl Staged {
+    fn has_change(&self) -> bool {
+        self.next.description.is_some()
+            || matches!(&self.next.source, Source::Ecosystem { earlier, current, .. } if earlier != current)
+    }
+}

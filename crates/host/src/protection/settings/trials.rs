@@ -1,0 +1,188 @@
+//! Chooses the settings of each binary in a trial, and runs the trials that only an edit needs.
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::data::facts::{Files, Storage, Trial, TrialOutcome};
+use aegis_updates_core::data::host::DataHost as _;
+use aegis_updates_core::data::reasons::{Action, Hold};
+use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_core::host_machine::{DataTask, Failure};
+use aegis_updates_core::settings::{Direction, Edit, EditPhase};
+
+use super::messages::Note;
+use super::next::is_same_directory;
+use super::{NextStart, Source};
+use crate::helper::Job;
+use crate::helper::file_jobs::Location;
+use crate::helper::sandbox::EMPTY_DATA_DIR;
+use crate::helper::trial::Step;
+use crate::process::Declared;
+use crate::process::launch::Launch;
+use crate::protection::session::Session;
+use crate::storage::files::run_blocking;
+
+impl Session<'_> {
+    /// Returns the settings of `binary` in a trial: those of its next start for the task's target,
+    /// and those that it ran with for any other.
+    pub(in crate::protection) async fn trial_launch(
+        &self,
+        task: &DataTask,
+        files: &Files,
+        binary: Digest,
+    ) -> Result<Launch, Unknown> {
+        let read = self.protector.configured_launch.clone();
+        let configured = run_blocking(move || read()).await;
+        let last = self.state.last_launch().or(configured.as_ref());
+        let last = last.ok_or_else(|| {
+            Unknown::unavailable("this host has never seen how the database is started")
+        })?;
+        let own = self
+            .state
+            .launch_of(binary)
+            .filter(|it| self.is_isolated(it))
+            .unwrap_or(last);
+        // After a restart on the same binary, the copy shows what the previous settings read.
+        let is_control = self.is_comparison && *files != Files::Live;
+        let launch = match &self.state.settings {
+            _ if binary != task.target => own.clone(),
+            _ if task.is_rollback && configured.is_some() => own.clone(),
+            _ if task.is_rollback => self.rollback_launch(task, own, last).await,
+            _ if is_control => own.clone(),
+            Some(staged) => staged.next.launch.clone(),
+            None => last.clone(),
+        };
+        if !self.is_isolated(&launch) {
+            return Err(Unknown::failed(
+                "the settings of the next start name another --data-dir; revert that edit",
+            ));
+        }
+        Ok(launch)
+    }
+
+    /// The sandbox covers only the current data directory, so a trial must not name another.
+    fn is_isolated(&self, launch: &Launch) -> bool {
+        let both = self.location_of(Some(launch)).zip(self.location());
+        both.is_some_and(|(named, current)| is_same_directory(&named.path, &current.path))
+    }
+
+    /// Returns the settings with which an external manager starts the target of a rollback.
+    async fn rollback_launch(&self, task: &DataTask, own: &Launch, last: &Launch) -> Launch {
+        let staged = self.state.settings.as_ref().filter(|it| it.is_ecosystem());
+        let phase = staged.map(|it| {
+            it.phase
+                .at_restart(Direction::Back, self.protector.control().fence())
+        });
+        if phase == Some(EditPhase::Restoring) {
+            return own.clone();
+        }
+        let declared = match self.protector.process.declared(last).await {
+            _ if self.protector.adapter.as_aegis().is_err() => None,
+            Ok(Declared::Unit(start)) => start.launch.ok(),
+            Ok(Declared::Pm2(stored)) => Some(stored.launch(last, &Edit::default())),
+            _ => None,
+        };
+        // An automatic rollback has no operator to correct the unit first.
+        declared
+            .filter(|it| !task.policy.recovery || self.is_isolated(it))
+            .unwrap_or_else(|| last.clone())
+    }
+
+    fn changed_start(&self, task: &DataTask) -> Option<&NextStart> {
+        let next = &self.state.settings.as_ref()?.next;
+        Some(next).filter(|it| !task.is_rollback && !it.edit.is_empty())
+    }
+
+    /// Adds the edit to a refusal that it may have caused.
+    pub(in crate::protection) fn explain(&self, task: &DataTask, hold: Hold) -> Failure {
+        let is_from_trial = match &hold {
+            Hold::DoesNotStart { .. } | Hold::Failed(Unknown::Blind { .. }) => true,
+            Hold::WouldLose { action, .. } => *action == Action::Restart,
+            _ => false,
+        };
+        let mut failure = Failure::from(hold);
+        if let Some(suspicion) = self
+            .changed_start(task)
+            .filter(|_| is_from_trial)
+            .and_then(NextStart::suspicion)
+        {
+            failure.detail = format!("{}; {suspicion}", failure.detail);
+        }
+        failure
+    }
+
+    /// Tries what the rehearsal of the data has not: a database without files, and the old binary with
+    /// the new settings. Returns a note for the operator.
+    pub(in crate::protection) async fn try_settings(
+        &self,
+        task: &DataTask,
+    ) -> Result<Option<String>, Hold> {
+        let Some(next) = self
+            .changed_start(task)
+            .filter(|_| !task.policy.skip_rehearsal && self.protector.adapter.as_aegis().is_ok())
+        else {
+            return Ok(None);
+        };
+        if self.layout().storage == Storage::Memory {
+            let failure = self.start_failure(task, task.target, &next.launch).await;
+            if let Some(detail) = failure.map_err(Hold::NotRehearsed)? {
+                return Err(Hold::DoesNotStart { detail });
+            }
+        }
+        // The built-in supervisor gives the old binary its own settings back.
+        let old = self
+            .state
+            .records
+            .writer
+            .filter(|it| *it != task.target && next.source != Source::Configuration);
+        let Some(old) = old else {
+            return Ok(None);
+        };
+        let advice = next.source.rollback_advice();
+        let note = match self.start_failure(task, old, &next.launch).await {
+            Ok(failure) => failure.map(|detail| Note::OldBinaryFails { detail, advice }),
+            Err(why) => Some(Note::OldBinaryNotTried(why)),
+        };
+        Ok(note.map(|it| self.protector.redact(&it.to_string())))
+    }
+
+    /// Starts a binary in the sandbox, and returns how it failed, if it did.
+    async fn start_failure(
+        &self,
+        task: &DataTask,
+        binary: Digest,
+        launch: &Launch,
+    ) -> Result<Option<String>, Unknown> {
+        let release = self.find_release(binary).await;
+        let release = release.ok_or_else(|| {
+            Unknown::unavailable(format!("binary {} is not on this host", binary.short()))
+        })?;
+        let (location, launch) = match self.location() {
+            Some(location) if self.is_isolated(launch) => (location, launch.clone()),
+            _ => (
+                Location::bare(EMPTY_DATA_DIR.into(), launch),
+                with_empty_directory(launch),
+            ),
+        };
+        let trial = Trial::new(&Files::Live, &[binary]);
+        let job = self
+            .trial_job(task, &trial, location, vec![Step { release, launch }])
+            .await?;
+        let outcome: TrialOutcome = self.protector.helper.run(Job::Trial(Box::new(job))).await?;
+        Ok(outcome.step(0).err().map(str::to_owned))
+    }
+}
+
+fn with_empty_directory(launch: &Launch) -> Launch {
+    let mut arguments = vec!["--data-dir".to_owned(), EMPTY_DATA_DIR.to_owned()];
+    let mut words = launch.arguments.iter();
+    while let Some(word) = words.next() {
+        if word == "--data-dir" || word == "-d" {
+            words.next();
+        } else if !word.starts_with("--data-dir=") && !word.starts_with("-d=") {
+            arguments.push(word.clone());
+        }
+    }
+    Launch {
+        arguments,
+        ..launch.clone()
+    }
+}
