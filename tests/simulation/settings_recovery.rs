@@ -77,7 +77,7 @@ fn failure_behind_the_fence_restores_settings_and_binary() {
     for (edit, release) in [
         (CRASHES, Behaviour::Good),
         (HANGS, Behaviour::Good),
-        (Needed, Behaviour::WrongVersion),
+        (Needed, Behaviour::DiesAfter { ms: 100 }),
     ] {
         let mut world = before_roll(edit, release);
         let has_edit = |it: &World| {

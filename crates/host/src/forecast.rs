@@ -83,8 +83,9 @@ impl Forecaster<'_> {
         let (next, notes) = NextStart::declared(manager, helper, &running).await.ok()?;
         let mut forecast = SettingsForecast::default();
         forecast.edit = next.description.is_some().then(|| next.to_string());
-        forecast.is_drift =
-            forecast.edit.is_some() && matches!(next.source, Source::Ecosystem { .. });
+        forecast.is_drift = forecast.edit.is_some()
+            && (matches!(next.source, Source::Ecosystem { .. })
+                || manager.manager_status().await.drift.is_some());
         let is_aegis = self.catalog.adapter.as_aegis().is_ok();
         let refusal = next.check(&running, is_aegis, helper).await.err();
         forecast.warnings.extend(refusal.map(|it| it.to_string()));
@@ -93,8 +94,8 @@ impl Forecaster<'_> {
             .filter(|it| forecast.edit.is_some() || !it.is_hidden())
         {
             match note.concerns_only_restarts() {
-                true => forecast.restart_warnings.push(note.to_string()),
-                false => forecast.warnings.push(note.to_string()),
+                true => forecast.restart_warnings.push(note.for_preview()),
+                false => forecast.warnings.push(note.for_preview()),
             }
         }
         Some(forecast)

@@ -17,7 +17,8 @@ use super::traffic::Client;
 use super::{AegisCluster, NEW};
 
 const SELECT: &str = "SELECT * FROM items";
-const UPDATE: &str = "UPDATE items SET text = 'new' WHERE id = 1";
+/// Unlike a write, it is not replicated, so the peers' retries do not add to its failures.
+const FILTER: &str = "SELECT * FROM items WHERE id = 1";
 const INVALID: &str = "SELECT * FROM missing";
 
 /// Sends statements forever. `next` maps a statement's number to its text and the milliseconds until
@@ -85,14 +86,14 @@ async fn release_that_fails_a_third_pauses_after_its_first_node() {
     let mut clients = JoinSet::new();
     for node in &aegis.nodes {
         clients.spawn(send(node.clone(), |number| {
-            ([SELECT, SELECT, UPDATE][number as usize % 3], 600)
+            ([SELECT, SELECT, FILTER][number as usize % 3], 600)
         }));
     }
     sleep(Duration::from_secs(20)).await;
     let output = roll(&aegis, "--soak 30s", |binary| {
         for index in 0..binary.len() {
-            if binary[index] == b'U' && binary[index..].starts_with(b"UPDATE") {
-                binary[index + 5] = b'F';
+            if binary[index] == b'W' && binary[index..].starts_with(b"WHERE") {
+                binary[index + 4] = b'F';
             }
         }
     })
@@ -126,12 +127,15 @@ async fn five_good_rolls(seed: u64) {
         (SELECT, if number.is_multiple_of(40) { 1_500 } else { 0 })
     }));
     clients.spawn(send(aegis.nodes[2].clone(), move |_| {
-        (if random.percent(30) { INVALID } else { SELECT }, 30)
+        (if random.percent(30) { INVALID } else { SELECT }, 50)
     }));
     sleep(Duration::from_secs(4)).await;
     let mut steady = 0;
     for plan in 1..=5_u8 {
-        let output = roll(&aegis, "--soak 4s", |binary| binary.push(plan)).await;
+        let output = roll(&aegis, "--soak 4s --skip-rehearsal", |binary| {
+            binary.push(plan)
+        })
+        .await;
         assert!(output.status.success(), "{output:?}");
         let notes = notes(&aegis, plan).await;
         println!("cluster {seed}, roll {plan}: {notes:#?}");

@@ -81,7 +81,7 @@ pub(crate) fn describe_preview(preview: &Preview) -> Result<String, String> {
         format_duration(preview.takes_ms),
     );
     let description =
-        format!("Restart with the current settings, {pace}: {names}; takes about {duration}");
+        format!("Restart on the same release, {pace}: {names}; takes about {duration}");
     Ok(with_warnings(
         super::forecast::describe_clients(preview) + &description,
         &preview.cautions,

@@ -103,7 +103,9 @@ fn detect_external_change(context: &mut StepContext, probe: &HealthProbe) -> Opt
         && !process.is_same_process(&before)
     {
         // An operator's restart is no crash, but it does interrupt a plan's verification.
-        if !probe.manager.started_on_request || context.ledger.step().is_some() {
+        let is_by_operator = context.work().is_some_and(Work::is_drained)
+            || probe.manager.started_on_request && context.ledger.step().is_none();
+        if !is_by_operator {
             context.memory.record_restart(probe);
         }
         if !process.supervised && !context.work().is_some_and(Work::is_drained) {

@@ -40,7 +40,7 @@ use crate::system::session::{self, Owner};
 use crate::system::wall_clock::unix_ms;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const LOG_LINES: usize = 5;
+const LOG_LINES: usize = 7;
 
 /// The input of a trial: which data to copy, and which binaries to run on it.
 #[derive(Clone, Serialize, Deserialize)]

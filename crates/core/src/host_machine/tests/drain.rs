@@ -164,3 +164,13 @@ fn database_that_leads_after_its_drain_is_not_stopped() {
     ));
     assert_eq!(harness.start_count, 0);
 }
+
+#[test]
+fn restarts_of_a_drained_database_are_no_crash_loop() {
+    let mut harness = drained();
+    for _ in 0..2 {
+        harness.model.pid += 1;
+        harness.run_for(2_000);
+    }
+    assert!(harness.host.memory.probe.unwrap().database.healthy);
+}

@@ -20,10 +20,13 @@ use crate::system::output;
 
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 /// PM2 does not record an application's file, so `find` tries these names.
-const USUAL_NAMES: [&str; 9] = [
+const USUAL_NAMES: [&str; 12] = [
     "ecosystem.config.js",
     "ecosystem.config.cjs",
     "ecosystem.config.mjs",
+    "ecosystem.config.json",
+    "ecosystem.config.yml",
+    "ecosystem.config.yaml",
     "ecosystem.json",
     "ecosystem.yml",
     "ecosystem.yaml",

@@ -25,7 +25,7 @@ pub(crate) enum Note {
     NotLoaded(String),
     #[error(
         "no ecosystem file is known, so PM2 keeps its stored settings. For later edits, set \
-         `database.ecosystem_file` as docs/reference/settings.md describes. To apply one now, {0}"
+         `database.ecosystem_file` as docs/reference/settings.md describes"
     )]
     NoFile(ByHand),
     #[error(
@@ -33,11 +33,11 @@ pub(crate) enum Note {
          `database.ecosystem_file`", .path.display()
     )]
     NotEvaluated { path: PathBuf, why: Unknown },
-    #[error("a plan cannot apply the edit of {} in the ecosystem file. To apply it, {}", quote_keys(.0), .1)]
+    #[error("a plan cannot apply the edit of {} in the ecosystem file", quote_keys(.0))]
     NotApplied(BTreeSet<String>, ByHand),
     #[error(
-        "PM2 keeps its own value of {}, which differed from the ecosystem file's before any edit. To use the file's, {}",
-        quote_keys(.0), .1
+        "PM2 keeps its own value of {}, which differed from the ecosystem file's before any edit",
+        quote_keys(.0)
     )]
     Differs(BTreeSet<String>, ByHand),
     /// `detail` is worded to follow "the database".
@@ -87,6 +87,31 @@ pub(crate) enum Refusal {
 }
 
 impl Note {
+    const fn by_hand(&self) -> Option<&ByHand> {
+        match self {
+            Self::NoFile(steps) | Self::NotApplied(_, steps) | Self::Differs(_, steps) => {
+                Some(steps)
+            }
+            _ => None,
+        }
+    }
+
+    pub fn for_preview(&self) -> String {
+        self.by_hand().map_or_else(
+            || self.to_string(),
+            |steps| format!("{self}. To apply the file by hand, {steps}"),
+        )
+    }
+
+    /// Omits the commands. A finding has a length limit, and half of them would stop the database.
+    pub fn for_finding(&self) -> String {
+        let hint = self.by_hand().map_or(
+            "",
+            |_| ". The preview and docs/reference/settings.md have the manual steps",
+        );
+        format!("{self}{hint}")
+    }
+
     pub const fn is_hidden(&self) -> bool {
         matches!(self, Self::Hidden(_))
     }

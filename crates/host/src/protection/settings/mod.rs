@@ -44,9 +44,10 @@ impl Protector {
         let read = self.configured_launch.clone();
         match run_blocking(move || read()).await {
             Some(launch) => {
-                // The supervisor knows what it started, even if the process has overwritten that.
+                // A database other than Aegis may overwrite its arguments, so only the supervisor can tell.
                 let status = self.process.manager_status().await;
-                let is_changed = status.pending_changes.or(status.drift).is_some();
+                let is_changed = status.pending_changes.or(status.drift).is_some()
+                    || self.adapter.as_aegis().is_ok();
                 Ok((
                     NextStart::configured(running, launch, is_changed),
                     Vec::new(),
@@ -117,7 +118,7 @@ impl Session<'_> {
                 }
                 Note::Hidden(_) if !is_aegis || task.policy.skip_rehearsal => {}
                 _ if note.concerns_only_restarts() && !intent.restart => {}
-                _ => texts.push(note.to_string()),
+                _ => texts.push(note.for_finding()),
             }
         }
         // Only a plan can give the built-in supervisor new settings, so it must be able to move a node.
