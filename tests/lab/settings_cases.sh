@@ -147,7 +147,7 @@ pm2_unusable_file_is_refused() {
 # Part `by_hand`
 
 follow_steps_by_hand() { # NODE
-    local step steps=("$(printed_command 'aegis-updates node drain')" "$(printed_command 'test -f')" "$(printed_command 'aegis-updates node undrain')")
+    local step steps=("$(printed_command 'aegis-updates node drain')" "$(printed_command file=)" "$(printed_command 'aegis-updates node undrain')")
     for step in "${steps[@]}"; do
         # There is no terminal in which to confirm.
         run_printed "$(sed "s/^aegis-updates/& --yes/; s/ NODE/ $1/; s|/PATH/TO/FILE|$ECOSYSTEM|" <<< "$step")"

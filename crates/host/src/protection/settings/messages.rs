@@ -198,8 +198,8 @@ impl fmt::Display for ByHand {
         let file = quote_path(self.path.as_deref().unwrap_or(Path::new("/PATH/TO/FILE")));
         write!(
             f,
-            "run `aegis-updates node drain NODE --reason settings`, then, with your usual --env, `test -f {file} && \
-             {pm2} restart {name} --kill-timeout 300000 && {pm2} delete {name} && {pm2} start {file} --only {name} && \
+            "run `aegis-updates node drain NODE --reason settings`, then, with your usual --env, `file={file} && test -f \"$file\" && \
+             {pm2} restart {name} --kill-timeout 300000 && {pm2} delete {name} && {pm2} start \"$file\" --only {name} && \
              {pm2} save`, then `aegis-updates node undrain NODE`"
         )
     }
