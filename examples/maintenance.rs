@@ -1,6 +1,5 @@
-//! Shows the maintenance API. It takes a state snapshot (a digest of the cluster's state that a
-//! majority of members sign), caches a value and lists the updates in progress. Run it on a cluster
-//! host:
+//! Shows the maintenance API. It takes a state snapshot, caches a value and lists the updates in
+//! progress. Run it on a cluster host:
 //!
 //! ```sh
 //! cargo run --example maintenance

@@ -1,5 +1,5 @@
-//! A minimal HTTP client with which the reference node (the stand-in database for tests) calls its
-//! peers. It uses one connection per request.
+//! A minimal HTTP client with which the reference node calls its peers. It uses one connection per
+//! request.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! The faults that tests can inject into the reference node, the stand-in database. A fault is
-//! built into a release (a copy of the binary with its own version) or set on a running node.
+//! built into a release or set on a running node.
 //!
 //! This file defines the faults, their text form, and the switch that holds the active one. Each
 //! fault is implemented in the module whose behavior it affects.

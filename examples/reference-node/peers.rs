@@ -1,5 +1,4 @@
-//! The peer list of the reference node (the stand-in database for tests), and the joins and
-//! heartbeats that keep it current.
+//! The peer list of the reference node, and the joins and heartbeats that keep it current.
 //!
 //! It reproduces two quirks of the real `aegis-server`. A node reports its own version for every
 //! peer. Draining a peer only marks it `Offline`, and the peer's next heartbeat clears that mark.

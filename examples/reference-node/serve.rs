@@ -1,5 +1,5 @@
-//! The lifecycle of a reference node (the stand-in database for tests): bind the port, open the
-//! data, serve until a stop signal, then compact the data and exit.
+//! The lifecycle of a reference node: bind the port, open the data, serve until a stop signal, then
+//! compact the data and exit.
 //!
 //! This module also implements the injected faults that affect startup and shutdown, and counts the
 //! node's starts.

@@ -1,6 +1,5 @@
-//! The storage of the reference node (the stand-in database for tests): an in-memory map backed by
-//! an append-only log. The log is synced before a write is acknowledged, replayed at startup, and
-//! compacted on a clean stop.
+//! The storage of the reference node: an in-memory map backed by an append-only log. The log is
+//! synced before a write is acknowledged, replayed at startup, and compacted on a clean stop.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;

@@ -7,8 +7,8 @@
 //!
 //! Four constructors start a three-node cluster with the update plan `p-1`: `Rig::pending`
 //! (created), `running` (started), `granted` (the leader has selected `node-2` for its update) and
-//! `permitted` (its host has also been allowed to act). In the last two, `node-2` holds a *slot*:
-//! one unit of the budget of nodes that may be down at once. `ME` is the leader's member ID.
+//! `permitted` (its host has also been allowed to act). In the last two, `node-2` holds a slot.
+//! `ME` is the leader's member ID.
 
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::access::token::Permission;
@@ -398,8 +398,7 @@ pub async fn host_up() -> Case {
     (rig, request.header("x-reason", "its host is gone"))
 }
 
-/// Triggers `PermitOpen`: the host holds a permit (a lease to drain or restart its database) and
-/// has not reported the result.
+/// Triggers `PermitOpen`: the host holds a permit and has not reported the result.
 pub async fn begin_open() -> Case {
     (Rig::permitted().await, release_slot())
 }

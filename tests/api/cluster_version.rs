@@ -1,6 +1,6 @@
 //! Tests the cluster version, the protocol version that every member's build must support. Covers
-//! joining with a build that does not support it, and finalizing (raising the version) when it is
-//! already current. The tests run against a real, in-process member (`Rig`).
+//! joining with a build that does not support it, and finalizing when it is already current. The
+//! tests run against a real, in-process member (`Rig`).
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::version::{Cluster, Supported};

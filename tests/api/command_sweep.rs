@@ -1,6 +1,6 @@
 //! Tests that a rejected command never changes the replicated cluster state. It applies many
 //! variants of every Raft log command directly to copies of the state, taken at each stage of a
-//! plan (a rolling update).
+//! plan.
 //!
 //! Whichever code path rejects a command, the state must be unchanged, and the rejection must not
 //! be `Refusal::Internal`, which signals a broken invariant.
@@ -110,8 +110,8 @@ fn reports() -> Vec<Report> {
     result_reports.chain(others).collect()
 }
 
-/// Returns variants of the commands that a host proposes, such as reports and requests for a permit
-/// (a short lease to drain or restart its database).
+/// Returns variants of the commands that a host proposes, such as reports and requests for a
+/// permit.
 fn host_commands(state: &State) -> Vec<Command> {
     let mut commands = Vec::new();
     for node in nodes() {

@@ -182,7 +182,7 @@ impl SimulatedRoll {
         assert_eq!(self.rig.state().plans[&plan].status, Status::Completed);
     }
 
-    /// Starts a plan, and reports that every node has staged (downloaded and verified) its release.
+    /// Starts a plan, and reports that every node has staged its release.
     pub async fn stage(&mut self) -> PlanId {
         let names: Vec<NodeName> = self.rig.state().nodes.keys().cloned().collect();
         self.rig.create_plan(spec(None, Strategy::default())).await;

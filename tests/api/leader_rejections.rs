@@ -1,9 +1,8 @@
 //! Test cases for log entries that the leader appends and the state machine must reject, typically
 //! because an earlier entry has made them stale.
 //!
-//! Each function is named for the rejection that it triggers. It returns a `Rig` (one real Raft
-//! member, with the ID `ME`, in a prepared state) and an encoded entry. `main.rs` appends the entry
-//! to that member's log and checks the rejection.
+//! Each function is named for the rejection that it triggers. It returns a `Rig` and an encoded
+//! entry. `main.rs` appends the entry to that member's log and checks the rejection.
 
 use aegis_updates_core::access::principal::{Principal, Role};
 use aegis_updates_core::access::token::Permission;

@@ -1,6 +1,6 @@
 //! Tests the HTTP endpoints that do in one request what the CLI does in several (drain, supersede,
-//! continue and scope operations), and those for holds, artifacts and the journal (the audit log).
-//! Each test runs a `Rig`: one real Raft member with its API, in the test process.
+//! continue and scope operations), and those for holds, artifacts and the journal. Each test runs a
+//! `Rig`: one real Raft member with its API, in the test process.
 //!
 //! A plan describes one rolling update, or "roll". `supersede` replaces an active plan with a
 //! successor, and `continue` creates a successor for a plan that has ended. A scope is a named

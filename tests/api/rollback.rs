@@ -1,5 +1,5 @@
-//! Test cases for rejected requests to roll back a plan (a rolling update) or restore its database
-//! backups, and one test of the commands that the API suggests after a rollback.
+//! Test cases for rejected requests to roll back a plan or restore its database backups, and one
+//! test of the commands that the API suggests after a rollback.
 //!
 //! A function that returns `Case` prepares a cluster and a request that it must reject. `main.rs`
 //! sends the request over HTTP. The cluster is a `Rig`: one real Raft member with the ID `ME`,

@@ -1,5 +1,5 @@
-//! Test cases for the safety checks (`gate` in the code) that must pass before a plan (a rolling
-//! update) starts or a node is stopped.
+//! Test cases for the safety checks (`gate` in the code) that must pass before a plan starts or a
+//! node is stopped.
 //!
 //! A function that returns `Case` prepares a cluster and a request that it must reject. `main.rs`
 //! sends the request over HTTP. The cluster is a `Rig`: one real Raft member with the ID `ME`.
@@ -59,8 +59,8 @@ pub async fn preview_outdated() -> Case {
     (Rig::pending().await, ApiRequest::post("/execute", body))
 }
 
-/// The leader withholds a restart permit (a host's lease to restart its database) until the other
-/// members' health samples show that they have applied the latest cache invalidation.
+/// The leader withholds a restart permit until the other members' health samples show that they
+/// have applied the latest cache invalidation.
 #[tokio::test]
 async fn restart_permit_waits_for_cache_invalidation() {
     // The second node holds its drain permit, and needs a restart permit next.

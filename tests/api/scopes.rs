@@ -1,9 +1,7 @@
-//! Test cases for rejected requests about scopes (named groups of nodes), holds (temporary blocks
-//! on rolling updates) and drains.
+//! Test cases for rejected requests about scopes, holds and drains.
 //!
-//! Each function is named for the rejection that it triggers. It returns a `Rig` (one real Raft
-//! member, with the ID `ME`, in a prepared state) and the request. `main.rs` sends the request over
-//! HTTP and checks the response.
+//! Each function is named for the rejection that it triggers. It returns a `Rig` and the request.
+//! `main.rs` sends the request over HTTP and checks the response.
 
 use aegis_updates_core::state_machine::commands::{Command, HoldRolls};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};

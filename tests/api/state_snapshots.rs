@@ -1,7 +1,7 @@
 //! Test cases for rejected requests about the operator-managed part of the cluster state (`records`
-//! in the API): state snapshots, restores, pruning the journal (the audit log) and replacing an
-//! administrator. A state snapshot is a digest of that state, signed by a majority of members, and
-//! is numbered by its epoch.
+//! in the API): state snapshots, restores, pruning the journal and replacing an administrator. A
+//! state snapshot is a digest of that state, signed by a majority of members, and is numbered by
+//! its epoch.
 //!
 //! A function that returns `Case` prepares a cluster and a request that it must reject. `main.rs`
 //! sends the request over HTTP. The cluster is a `Rig`: one real Raft member with the ID `ME`.

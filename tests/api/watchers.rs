@@ -1,5 +1,5 @@
 //! Measures how much the Raft log's write throughput drops while CLI clients and web pages watch a
-//! plan (a rolling update). It uses a `Rig`, one real Raft member in the test process. Run it with
+//! plan. It uses a `Rig`, one real Raft member in the test process. Run it with
 //! `cargo xtask measure watchers`. Also tests where the journal of one plan starts.
 
 use std::time::Duration;

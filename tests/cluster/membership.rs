@@ -32,7 +32,7 @@ async fn write_at_follower_is_readable_at_every_member() {
         assert_eq!(reading.stale_ms, None);
         assert!(reading.state.tokens.contains_key("written-at-a-follower"));
     }
-    // The journal (the audit log) at the other follower must be an unbroken hash chain.
+    // The journal at the other follower must be an unbroken hash chain.
     let journal = cluster
         .member_service(other)
         .journal(Order::Oldest, None, 1_000)

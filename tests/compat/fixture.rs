@@ -1,8 +1,7 @@
 //! Describes and unpacks the fixtures of the compatibility tests.
 //!
 //! A fixture is an archive of the data that a released build wrote for a three-node cluster. It
-//! holds one copy of the data, called a *scene*, for each status of an unfinished plan (a rolling
-//! update).
+//! holds one scene, or copy of the data, for each status of an unfinished plan.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

@@ -1,5 +1,4 @@
-//! A minimal stand-in for a database, used in the compatibility fixtures (archived data of released
-//! builds).
+//! A minimal stand-in for a database, used in the compatibility fixtures.
 //!
 //! Stored state names binaries by digest, so a fixture must contain the binaries that it was
 //! recorded with. The database that the other tests use is too large for that. This program only

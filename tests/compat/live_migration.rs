@@ -1,7 +1,6 @@
 //! Tests upgrading the daemons of a running three-node cluster from the release with storage format
-//! 1 to the current build, which migrates their data. A plan (a rolling update of the databases)
-//! that the old release started must still complete. `cargo xtask upgrade` builds that release and
-//! runs these tests.
+//! 1 to the current build, which migrates their data. A plan that the old release started must
+//! still complete. `cargo xtask upgrade` builds that release and runs these tests.
 
 use crate::cluster::{CURRENT_BUILD, Cluster, NODES, released_build};
 use crate::open::{assert_members_agree, assert_serving};

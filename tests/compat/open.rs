@@ -1,6 +1,5 @@
-//! Starts the current build on each fixture (archived data of a three-node cluster that a released
-//! build wrote). Each test checks that the API still reports the recorded contents, and finishes
-//! the plan (a rolling update, or "roll") that was active.
+//! Starts the current build on each fixture. Each test checks that the API still reports the
+//! recorded contents, and finishes the plan that was active.
 //!
 //! `FORMAT_1`, `FORMAT_2` and `VERSION_2` to `VERSION_4` select the release by its storage format or
 //! cluster version, and `Scene` selects the status of the active plan.
@@ -401,8 +400,8 @@ async fn assert_tokens_work(cluster: &Cluster) {
     assert_eq!(revoked.status.code(), Some(4), "{revoked:?}");
 }
 
-/// Asserts that every member has the same state digest at the same log index, and an intact journal
-/// (the audit log).
+/// Asserts that every member has the same state digest at the same log index, and an intact
+/// journal.
 pub async fn assert_members_agree(cluster: &Cluster) {
     let at_same_index = async || {
         let path = "/cluster?consistency=local&digest=true";

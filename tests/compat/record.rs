@@ -1,8 +1,8 @@
 //! Records a compatibility fixture: an archive of the data that a released build writes for a
 //! three-node cluster. `cargo xtask fixture COMMIT` runs this.
 //!
-//! The data is saved three times, once for each `Scene`: while a plan (a rolling update) is in
-//! progress, paused and rolling back.
+//! The data is saved three times, once for each `Scene`: while a plan is in progress, paused and
+//! rolling back.
 
 use std::fs;
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! Flips one bit in a host's staged (downloaded) binary, its backup of the previous binary, or its
-//! ledger (the durable record of its progress). A corrupt binary must never be installed, and a
-//! file that can be downloaded or rebuilt must be repaired.
+//! ledger. A corrupt binary must never be installed, and a file that can be downloaded or rebuilt
+//! must be repaired.
 //!
 //! `HostFiles` runs the daemon's file operations for an update or rollback, without a cluster.
 

@@ -1,5 +1,4 @@
-//! Helpers for the crash tests: look up a host or the leader, and start a plan (a rolling update)
-//! for a single node.
+//! Helpers for the crash tests: look up a host or the leader, and start a plan for a single node.
 
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::plans::strategy::OnNodeFailure;

@@ -133,8 +133,7 @@ impl HostFiles {
         self.write_ledger()
     }
 
-    /// Writes the ledger (the host's durable progress record), as the daemon does before and after
-    /// its actions.
+    /// Writes the ledger, as the daemon does before and after its actions.
     fn write_ledger(&self) -> Result<(), String> {
         let file = LedgerFile::new(&self.dir("ledger"), &self.dir("supervisor"));
         let mut ledger = file.load(&"n1".parse().unwrap()).map_err(format_error)?;

@@ -1,12 +1,11 @@
 //! Crash tests. Each is a sweep: it injects a fault at every point where one could matter, in turn.
 //!
 //! After each crash, they check that the installed file is the complete old or new binary, that the
-//! plan (the rolling update) finishes, and that the Raft members agree. A normal run covers a
-//! sample of each sweep.
+//! plan finishes, and that the Raft members agree. A normal run covers a sample of each sweep.
 //!
-//! `LABELS=all` or `LABELS=swap.before,…` selects fail points (named places at which a test build
-//! of the daemon crashes), and `SYSCALLS=all` covers every system call. The power-cut test is
-//! ignored by default, and `CUTS=n` sets its number of power cuts.
+//! `LABELS=all` or `LABELS=swap.before,…` selects fail points, and `SYSCALLS=all` covers every
+//! system call. The power-cut test is ignored by default, and `CUTS=n` sets its number of power
+//! cuts.
 
 mod helpers;
 mod tally;

@@ -1,9 +1,8 @@
 //! Checks with `strace` that a real daemon makes a binary swap durable before it stops the
 //! database.
 //!
-//! The required order is: write the new file, sync it, append the restart permit (the cluster's
-//! permission to stop the database) to the Raft log, rename the file, sync the directory, stop the
-//! database.
+//! The required order is: write the new file, sync it, append the restart permit to the Raft log,
+//! rename the file, sync the directory, stop the database.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Tests cluster administration: concurrent rolls (rolling updates) in two scopes (named groups of
-//! nodes), restoring a cluster-state backup into a new cluster, and replacing an administrator.
+//! Tests cluster administration: concurrent rolls (rolling updates) in two scopes, restoring a
+//! cluster-state backup into a new cluster, and replacing an administrator.
 //!
 //! The CLI exits with 2 for malformed input, 3 for a rejected request and 4 for missing
 //! authorization.
@@ -60,8 +60,8 @@ async fn two_scopes_roll_at_once_and_share_the_budget() {
     .await;
     let mut journal = Journal::new(cluster.api.clone());
     journal.fetch_new().await.unwrap();
-    // Count the nodes that are out of service at once, from the journal (the audit log). A node
-    // counts from its first `Granted` (the leader's permission to update it) until `SlotFreed`.
+    // Count the nodes that are out of service at once, from the journal. A node counts from its
+    // first `Granted` until `SlotFreed`.
     let (mut slots_held, mut max_slots_held, mut completed_plans) = (0, 0, 0);
     for record in &journal.records {
         match &record.fact {

@@ -1,6 +1,6 @@
-//! Tests plan approvals in a scope (a named group of nodes) that has named approvers. The API calls
-//! such a scope a `ManagedQuorum`, and reports its nodes as `LegacyOnly` on the old release and
-//! `TargetOnly` on the new one. `p-1` is the ID of a cluster's first plan.
+//! Tests plan approvals in a scope that has named approvers. The API calls such a scope a
+//! `ManagedQuorum`, and reports its nodes as `LegacyOnly` on the old release and `TargetOnly` on
+//! the new one. `p-1` is the ID of a cluster's first plan.
 //!
 //! Also tests cache reads on a member that has no Raft quorum.
 

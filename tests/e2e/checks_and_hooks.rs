@@ -1,6 +1,6 @@
-//! Tests the checks and hooks in a host's configuration during a roll (a rolling update). A failing
-//! check rolls the release back, and a check without a result blocks the roll. Hooks run when a
-//! node is drained and when it returns to rotation. A named hook runs only if the plan selects it.
+//! Tests the checks and hooks in a host's configuration during a roll. A failing check rolls the
+//! release back, and a check without a result blocks the roll. Hooks run when a node is drained and
+//! when it returns to rotation. A named hook runs only if the plan selects it.
 
 use std::fs;
 use std::path::Path;
@@ -19,9 +19,8 @@ use crate::signed_releases::{summary, versions};
 /// `WHAT` and the cluster's directory for `DIRECTORY`.
 const HOOK: &str = r#"["/bin/sh", "-c", "echo $NODE WHAT >> DIRECTORY/heard"]"#;
 
-/// How long the roll must stay blocked. Longer than the soak (the observation period after an
-/// update) plus the health grace period, after which a failing check would have rolled the node
-/// back.
+/// How long the roll must stay blocked. Longer than the soak plus the health grace period, after
+/// which a failing check would have rolled the node back.
 const MIN_BLOCKED_MS: u64 = 6_000;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,7 +1,6 @@
-//! Tests that a node's update completes despite a crash at any step. When the journal (the audit
-//! log) records that the node entered a step, the test kills that host's daemon, database or both
-//! with SIGKILL. The test restarts the daemon, and the database's supervisor process restarts the
-//! database.
+//! Tests that a node's update completes despite a crash at any step. When the journal records that
+//! the node entered a step, the test kills that host's daemon, database or both with SIGKILL. The
+//! test restarts the daemon, and the database's supervisor process restarts the database.
 //!
 //! A cell of the matrix is one combination of Raft role, step and killed process. Each runs until
 //! its plan ends or times out, and is never retried.

@@ -1,6 +1,5 @@
 //! Tests the data checks, which compare a database's contents before and after a release starts.
-//! They run in a rehearsal (a trial start on a copy of the data), after the real restart, and
-//! before a rollback.
+//! They run in a rehearsal, after the real restart, and before a rollback.
 //!
 //! The releases are builds of the reference node, a small test database, that lose data in
 //! different ways. Other tests share `assert_output` and the exit codes.

@@ -1,6 +1,5 @@
-//! Tests a roll (a rolling update) during which two of three databases are unavailable while all
-//! daemons stay up. The outage starts while the second node is soaking (under observation after its
-//! update).
+//! Tests a roll during which two of three databases are unavailable while all daemons stay up. The
+//! outage starts while the second node is soaking.
 //!
 //! The plan treats this as a loss of the databases' quorum, and rolls back, only if it outlasts the
 //! grace period.

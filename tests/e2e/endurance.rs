@@ -1,5 +1,5 @@
-//! Tests that a host's disk and memory use stay flat over 120 rolls (rolling updates),
-//! provided that the journal (the cluster's audit log) is exported and pruned regularly.
+//! Tests that a host's disk and memory use stay flat over 120 rolls (rolling updates), provided
+//! that the journal is exported and pruned regularly.
 //!
 //! Two hosts have a low Raft snapshot threshold, so that their use levels off early. The third keeps
 //! the default policy, under which only the periodic snapshot can purge its log.

@@ -1,7 +1,7 @@
-//! Tests each failure class (the machine-readable cause of a failed plan) by following the runbook
-//! for a failed rollout. The plan reports the class, rolls back automatically or on an operator's
-//! command, and leaves its nodes on the old release. Scripts depend on the class and on the exit
-//! code, so each case pins both. `tests/interfaces/failures.rs` does the same for the rehearsal.
+//! Tests each failure class by following the runbook for a failed rollout. The plan reports the
+//! class, rolls back automatically or on an operator's command, and leaves its nodes on the old
+//! release. Scripts depend on the class and on the exit code, so each case pins both.
+//! `tests/interfaces/failures.rs` does the same for the rehearsal.
 //!
 //! `quorum_lost` is covered in `quorum_loss`, and `release_revoked` in `signed_releases`. No
 //! rollout ends with `partition_required`, which is the class of a node that is partitioned during
@@ -33,7 +33,7 @@ use crate::rounds::fault_cluster::TIMINGS;
 
 /// Embedded in the adapter's URLs, some of which fail. It must never be leaked.
 const PASSWORD: &str = "correct-horse-battery-staple";
-/// Files at the origin (the test's web server) that stand in for the database's endpoints.
+/// Files at the origin that stand in for the database's endpoints.
 const ROUTES: [&str; 3] = ["drain", "flush", "undrain"];
 
 /// How a test case makes its plan fail.
@@ -304,8 +304,7 @@ async fn check(cases: &[Case]) {
 }
 
 /// One daemon is killed before its node is drained. In a hard fork, no host gets a restart permit
-/// (the cluster's permission to stop its database) until all nodes are drained. The other hosts
-/// therefore time out without stopping a database.
+/// until all nodes are drained. The other hosts therefore time out without stopping a database.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a slow scenario: cargo xtask test --real"]
 async fn hard_fork_fails_if_a_host_is_unreachable() {

@@ -31,8 +31,8 @@ impl Prometheus {
     pub fn start(cluster: &Cluster) -> Self {
         let probes = cluster.hosts.iter().map(|host| host.ports.probes.address());
         let targets: Vec<String> = probes.map(|address| format!("\"{address}\"")).collect();
-        // Also scrape the file `numbers` on the origin (the test's web server), in which a test can
-        // publish its own metrics.
+        // Also scrape the file `numbers` on the origin, in which a test can publish its own
+        // metrics.
         let origin = cluster.origin.as_ref().unwrap().url("");
         let origin = origin.trim_start_matches("http://").trim_end_matches('/');
         let config = format!(

@@ -1,5 +1,5 @@
-//! Tests webhook notifications about a roll (a rolling update). Each event produces one signed
-//! message, which is retried until it is accepted, even across a leader change.
+//! Tests webhook notifications about a roll. Each event produces one signed message, which is
+//! retried until it is accepted, even across a leader change.
 
 use std::fs;
 use std::sync::{Arc, Mutex};

@@ -1,5 +1,5 @@
-//! Tests the commands that correct a plan: `plan edit` and `plan supersede`. Also tests `scope
-//! cutover` and `scope rollback`, which update and roll back a scope (a named group of nodes).
+//! Tests the commands that correct a plan: `plan edit` and `plan supersede`. Also tests
+//! `scope cutover` and `scope rollback`, which update and roll back a scope.
 //!
 //! Plans are numbered from `p-1`. Exit code 3 means that the request was rejected.
 
@@ -21,8 +21,8 @@ async fn run_and_capture(cluster: &Cluster, arguments: &[&str]) -> (i32, String)
     (output.status.code().unwrap(), text)
 }
 
-/// The origin (the test's web server) accepts connections but never responds, so the plan's URL is
-/// edited, first with a typo and then to a mirror.
+/// The origin accepts connections but never responds, so the plan's URL is edited, first with a
+/// typo and then to a mirror.
 #[tokio::test(flavor = "multi_thread")]
 async fn plan_edit_switches_hung_download_to_mirror() {
     let cluster = stage::cluster().await;

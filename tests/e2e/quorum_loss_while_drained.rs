@@ -1,6 +1,5 @@
-//! Tests a loss of quorum while a node is drained but has no restart permit (the cluster's
-//! permission to stop its database) yet. Its host returns it to rotation and never stops its
-//! database.
+//! Tests a loss of quorum while a node is drained but has no restart permit yet. Its host returns
+//! it to rotation and never stops its database.
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::limits::PERMIT_WAIT;

@@ -1,6 +1,5 @@
 //! Tests a rolling update to an unpublished binary. An operator uploads it to one member, and can
-//! then roll it out by version from any member. Nothing is downloaded from the origin (the test's
-//! web server).
+//! then roll it out by version from any member. Nothing is downloaded from the origin.
 
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;

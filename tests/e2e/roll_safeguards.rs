@@ -1,6 +1,6 @@
-//! Tests safeguards of a roll (a rolling update) through the CLI: approval by an external program,
-//! database backups (`--snapshot`), and irreversible releases. An irreversible plan passes its
-//! point of no return when the first database may restart, and then rejects an ordinary rollback.
+//! Tests safeguards of a roll through the CLI: approval by an external program, database backups
+//! (`--snapshot`), and irreversible releases. An irreversible plan passes its point of no return
+//! when the first database may restart, and then rejects an ordinary rollback.
 //!
 //! Exit code 3 means that the request was rejected, and 13 that the plan is paused or has not
 //! started.
@@ -45,7 +45,7 @@ async fn publish_release(cluster: &Cluster, version: &str, fault: &str) -> Strin
 }
 
 /// Runs `examples/approver.py`, which approves only the tested release, and checks that a dry run
-/// works in a scope (a named group of nodes) with approvers.
+/// works in a scope with approvers.
 #[tokio::test(flavor = "multi_thread")]
 async fn external_program_approves_plans_for_its_scope() {
     require_program("python3");

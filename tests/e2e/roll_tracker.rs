@@ -1,5 +1,5 @@
-//! Helpers for tests that interrupt a roll (a rolling update) of all nodes. They start the roll,
-//! follow its facts (the events in the cluster's journal), and check which release runs at the end.
+//! Helpers for tests that interrupt a roll of all nodes. They start the roll, follow its facts, and
+//! check which release runs at the end.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Tests signed releases through the CLI, on three real daemons (n1 to n3) that start with database
-//! version 1.0.0: rolling (updating the cluster) by version alone, revocation, update windows, and
-//! forgery by an attacker who controls a cluster host.
+//! version 1.0.0: rolling by version alone, revocation, update windows, and forgery by an attacker
+//! who controls a cluster host.
 //!
 //! The origin is the test's web server, which hosts the signed repository. A repository's root is
 //! the metadata file that lists its trusted keys. "it loses writes" is the reason that
@@ -133,8 +133,8 @@ async fn signed_release_rolls_by_version_and_can_be_revoked() {
     check_scope_rollback_policies(&cluster, &repository).await;
 }
 
-/// Revokes a release that two scopes (named groups of nodes) run. One rolls back automatically, and
-/// the other stays failed until an operator rolls it back.
+/// Revokes a release that two scopes run. One rolls back automatically, and the other stays failed
+/// until an operator rolls it back.
 async fn check_scope_rollback_policies(cluster: &Cluster, repository: &SignedRepository<'_>) {
     for (name, nodes, rollback) in [("shop", "n1", "automatic"), ("bank", "n2,n3", "manual")] {
         let set = [

@@ -1,5 +1,5 @@
-//! A test helper that creates a signed release repository on the origin (the test's web server),
-//! and adds and revokes releases through the CLI.
+//! A test helper that creates a signed release repository on the origin, and adds and revokes
+//! releases through the CLI.
 
 use std::path::PathBuf;
 

@@ -1,6 +1,5 @@
 //! Tests the web page in a real browser, against three real daemons. An operator signs in, sees a
-//! plan for a roll (a rolling update) wait for approval, pauses the roll, rolls it back and signs
-//! out.
+//! plan for a roll wait for approval, pauses the roll, rolls it back and signs out.
 
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;

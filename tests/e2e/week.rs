@@ -1,7 +1,7 @@
 //! Tests a typical week of operations through the CLI, on three real daemons behind HAProxy and
-//! under client traffic: a hold (a temporary ban on updates), host maintenance, rolls (rolling
-//! updates) of good and bad releases, database and daemon restarts, and an update window. No
-//! request may fail, and the journal and the notifications must report what happened.
+//! under client traffic: a hold, host maintenance, rolls (rolling updates) of good and bad
+//! releases, database and daemon restarts, and an update window. No request may fail, and the
+//! journal and the notifications must report what happened.
 
 use std::fs;
 use std::path::Path;

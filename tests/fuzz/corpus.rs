@@ -1,5 +1,5 @@
 //! Valid inputs for the fuzz targets, collected from runs of the deterministic cluster simulator
-//! (`World`): Raft log entries, cluster states and ledgers (the hosts' durable progress records).
+//! (`World`): Raft log entries, cluster states and ledgers.
 
 use aegis_updates_core::host_machine::Ledger;
 use aegis_updates_core::state_machine::apply::{apply, apply_first_of_term, apply_membership};

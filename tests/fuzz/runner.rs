@@ -1,4 +1,4 @@
-//! Runs one fuzz target: first on every seed (a valid input), then on mutations of the seeds.
+//! Runs one fuzz target: first on every seed, then on mutations of the seeds.
 //!
 //! Each mutated input is derived from its number alone, so a violation can print the command that
 //! reproduces it. A run ends with one line of statistics.

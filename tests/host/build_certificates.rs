@@ -1,8 +1,8 @@
 //! Tests build certificates: signed statements in which a builder attests that it built a binary
 //! from a given source. Covers which certificates count, and forged or conflicting ones.
 //!
-//! Also tests enclave attestations (statements from the verifier of a trusted execution
-//! environment), and the error for a release that requires an intermediate version.
+//! Also tests enclave attestations, and the error for a release that requires an intermediate
+//! version.
 //!
 //! `RepositoryFixture` provides a signed repository with release 1.0.0, and a host that verifies
 //! it. The content of each test binary is its version string.

@@ -1,5 +1,5 @@
-//! Tests binary downloads from working, broken and malicious origins (the web servers that host
-//! releases), from `file://` URLs, and from other members.
+//! Tests binary downloads from working, broken and malicious origins, from `file://` URLs, and from
+//! other members.
 
 use std::fs;
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! A fake cluster for single-host tests. It implements `ClusterLink`, the host agent's interface to
-//! the cluster. It accepts every progress report and every request for a permit (a lease to drain
-//! or restart the database), and serves binaries as other members would.
+//! the cluster. It accepts every progress report and every request for a permit, and serves
+//! binaries as other members would.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -69,8 +69,8 @@ impl FakeCluster {
         }
     }
 
-    /// Gives the host a new intent (its desired state), with the waiting periods of an update set
-    /// to zero. The generation is a counter that identifies the intent.
+    /// Gives the host a new intent, with the waiting periods of an update set to zero. The
+    /// generation is a counter that identifies the intent.
     pub fn set_intent(&self, goal: Goal) {
         self.apply(|applied| {
             applied.generation = applied.generation.next();

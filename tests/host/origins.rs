@@ -1,6 +1,5 @@
-//! Tests downloads from realistic origins (the web servers that host releases): release pages,
-//! redirects to object stores, proxies and private CAs. Also tests resumed downloads, `SHA256SUMS`
-//! files and error messages.
+//! Tests downloads from realistic origins: release pages, redirects to object stores, proxies and
+//! private CAs. Also tests resumed downloads, `SHA256SUMS` files and error messages.
 //!
 //! The strings `horse` and `battery` stand for secrets, which must not reach an error message or
 //! another server.

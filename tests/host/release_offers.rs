@@ -1,6 +1,6 @@
 //! Tests which signed releases a repository offers to a cluster as its next update: superseded
-//! releases, required intermediate versions, cohorts (named groups of clusters that get a release
-//! early) and re-signing. Also tests offline verification of copied metadata.
+//! releases, required intermediate versions, cohorts and re-signing. Also tests offline
+//! verification of copied metadata.
 //!
 //! `RepositoryFixture` starts with release 1.0.0 signed. Offers are ordered newest first, and
 //! `YEAR` is the validity period of new metadata.

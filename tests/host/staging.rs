@@ -1,5 +1,5 @@
 //! Tests staging, which validates a downloaded binary, and the probe that then runs it with
-//! `--help`. Uses real builds of the reference node (the test database).
+//! `--help`. Uses real builds of the reference node.
 
 use std::fs;
 

@@ -1,6 +1,5 @@
-//! Tests that the host agent replaces a dead supervisor (the process that runs the database)
-//! without an instruction from the cluster. Runs the agent's main loop (`Driver`) with real
-//! processes and a fake cluster.
+//! Tests that the host agent replaces a dead supervisor without an instruction from the cluster.
+//! Runs the agent's main loop (`Driver`) with real processes and a fake cluster.
 
 use std::sync::Arc;
 

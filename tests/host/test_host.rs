@@ -1,5 +1,5 @@
-//! A test host in a temporary directory, with the reference node (the test database) installed and
-//! a supervisor, the process that starts and restarts it.
+//! A test host in a temporary directory, with the reference node installed and a supervisor, the
+//! process that starts and restarts it.
 //!
 //! The supervisor and daemon processes are copies of this test binary, each running one ignored
 //! test. Dropping the host kills the supervisor and the database.

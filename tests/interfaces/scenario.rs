@@ -1,6 +1,6 @@
 //! Runs the real CLI and daemon through an update, a cancellation and a rollback on one node. It
-//! records the JSON fields, exit codes, metrics and notifications that appear as manifests (lists
-//! of interface items), which are compared between releases.
+//! records the JSON fields, exit codes, metrics and notifications that appear as manifests, which
+//! are compared between releases.
 //!
 //! The same steps run against every release. A command that a release does not have adds nothing to
 //! its manifests.
@@ -186,7 +186,7 @@ impl Scenario {
         }
         self.record_exit("unknown plan", "plan show p-99");
         self.record_exit("noun without list", "journal");
-        // Each record of the journal (the audit log) holds one event, called a fact.
+        // Each record of the journal holds one event, called a fact.
         for record in elements(&self.host.json("journal list --limit 1000")["records"]) {
             let key = format!("journal fact {}", record["fact"]["fact"].as_str().unwrap());
             add_fields(&mut self.output, &key, &record["fact"], 0);

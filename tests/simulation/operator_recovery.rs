@@ -188,8 +188,8 @@ fn applicable_commands(world: &World, wait: &Wait) -> Vec<String> {
     help.map(|help| help.command.clone()).collect()
 }
 
-/// Describes the first remaining problem: a node that does not serve, a node that holds a slot (a
-/// unit of the disruption budget), or mixed versions.
+/// Describes the first remaining problem: a node that does not serve, a node that holds a slot, or
+/// mixed versions.
 fn remaining_problem(world: &World) -> Option<String> {
     let state = &world.oracle.state;
     let mut versions = std::collections::BTreeSet::new();

@@ -1,5 +1,5 @@
-//! `cargo xtask demo`: builds the daemon, the reference node (a small test database) and the demo
-//! binary, then runs the demo. The demo itself is in `tests/testbed`.
+//! `cargo xtask demo`: builds the daemon, the reference node and the demo binary, then runs the
+//! demo. The demo itself is in `tests/testbed`.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;

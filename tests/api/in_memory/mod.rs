@@ -174,7 +174,7 @@ async fn every_route_enforces_its_role() {
                 }
             }
             assert_eq!(response.body["success"], json!(false), "{context}");
-            // A denied request adds nothing to the journal (the audit log).
+            // A denied request adds nothing to the journal.
             assert_eq!(server.service.journal_length(), before, "{context}");
         }
     }

@@ -1,5 +1,5 @@
-//! Builds the cluster of a chaos round (one seeded run with random faults). The first host forms
-//! the cluster, and the others join through any member.
+//! Builds the cluster of a chaos round. The first host forms the cluster, and the others join
+//! through any member.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

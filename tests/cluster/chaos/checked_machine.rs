@@ -1,7 +1,6 @@
-//! Wraps the real state machine in a chaos round (a seeded run with random faults), to check
-//! invariants as log entries are applied. Each entry is checked once, when the first member applies
-//! it. The checks read the resulting state and the entry's *facts*, the events that it adds to the
-//! journal (the audit log).
+//! Wraps the real state machine in a chaos round, to check invariants as log entries are applied.
+//! Each entry is checked once, when the first member applies it. The checks read the resulting
+//! state and the entry's facts.
 //!
 //! Violations are labelled with their numbers from `docs/internals/invariants.md`:
 //!
@@ -71,7 +70,7 @@ struct CheckerState {
     last_checked_index: u64,
     commit_gaps: CommitGaps,
     generations: BTreeMap<NodeName, Generation>,
-    /// The state that the shared rules in `rules` derive from the journal (the audit log).
+    /// The state that the shared rules in `rules` derive from the journal.
     journal_state: JournalState,
     violations: Vec<String>,
 }

@@ -1,7 +1,6 @@
-//! The simulated clients of a chaos round (a seeded run with random faults). They read the state,
-//! create tokens and control plans (rolling updates) as operators do. Each sends one request at a
-//! time to a random member, and records the response in the history that is checked after the
-//! round.
+//! The simulated clients of a chaos round. They read the state, create tokens and control plans
+//! (rolling updates) as operators do. Each sends one request at a time to a random member, and
+//! records the response in the history that is checked after the round.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,6 @@
-//! The shared state of one chaos round (a seeded run with random faults): the members, the network,
-//! the model databases and the checkers. It also sends requests to members. Other modules add the
-//! members, inject faults and run the clients.
+//! The shared state of one chaos round: the members, the network, the model databases and the
+//! checkers. It also sends requests to members. Other modules add the members, inject faults and
+//! run the clients.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

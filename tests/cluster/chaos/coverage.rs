@@ -1,6 +1,5 @@
-//! Counts what the chaos rounds (seeded runs with random faults) covered, by name: faults, operator
-//! commands and plan outcomes. It also checks the counts against `FAULTS`, which gives each fault's
-//! minimum per 100 rounds.
+//! Counts what the chaos rounds covered, by name: faults, operator commands and plan outcomes. It
+//! also checks the counts against `FAULTS`, which gives each fault's minimum per 100 rounds.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,7 +1,5 @@
-//! Assembles one daemon for a chaos round (a seeded run with random faults): the Raft member, the
-//! leader's loops and the host driver. The driver carries out updates on its host and records its
-//! progress in a local file, the *ledger*. The `member` module decides how the daemon is run,
-//! frozen and killed.
+//! Assembles one daemon for a chaos round: the Raft member, the leader's loops and the host driver.
+//! The `member` module decides how the daemon is run, frozen and killed.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -119,8 +119,7 @@ impl FaultInjector {
         };
         self.with_daemon(&name, Life::freeze);
         self.cluster.coverage.count(platform::STILL);
-        // Sometimes freeze for longer than a restart permit (the leader's permission to restart a
-        // database) is valid.
+        // Sometimes freeze for longer than a restart permit is valid.
         let (min, max) = if self.random.percent(25) {
             (4_200, 7_000)
         } else {

@@ -1,7 +1,6 @@
-//! Records the clients' requests in a chaos round (a seeded run with random faults), with their
-//! times and responses. At the end of the round, the history is checked for lost writes (invariant
-//! I12) and linearizability (invariant I13). Clients read the state, create tokens and control
-//! plans (rolling updates).
+//! Records the clients' requests in a chaos round, with their times and responses. At the end of
+//! the round, the history is checked for lost writes (invariant I12) and linearizability (invariant
+//! I13). Clients read the state, create tokens and control plans (rolling updates).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;

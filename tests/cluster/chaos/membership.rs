@@ -1,5 +1,5 @@
-//! Changes the membership during a chaos round (a seeded run with random faults). One member joins
-//! and another is removed, sometimes after it was restored from an old copy of its directory.
+//! Changes the membership during a chaos round. One member joins and another is removed, sometimes
+//! after it was restored from an old copy of its directory.
 
 use std::path::Path;
 use std::time::Duration;

@@ -2,8 +2,7 @@
 //! stop, swap and start, on a chaos test's in-memory model of a host. Each action has a random
 //! delay before and after its effect, so a daemon can be killed on either side of it.
 //!
-//! The module also serves health probes, and saves the *ledger*, the daemon's record of its
-//! progress, to a real file.
+//! The module also serves health probes, and saves the ledger to a real file.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};

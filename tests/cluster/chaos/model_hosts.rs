@@ -1,9 +1,7 @@
-//! In-memory models of the database hosts, shared by all daemons of a chaos round (a seeded run
-//! with random faults).
+//! In-memory models of the database hosts, shared by all daemons of a chaos round.
 //!
 //! The databases keep running whatever happens to the daemons, and a model supervisor restarts any
-//! that crash. A host's *ledger* is its daemon's saved record of progress, and a *generation*
-//! numbers the orders that the host receives.
+//! that crash.
 //!
 //! The models know what really happened on each host, so these invariants are checked here:
 //!
@@ -70,7 +68,7 @@ pub struct TrackedHost {
     /// The highest generation for which an action has started.
     last_action_generation: Generation,
     /// From the last saved ledger: the newest generation, and whether the host is in isolated
-    /// recovery (rolling back without contact with the cluster).
+    /// recovery.
     ledger: (Generation, bool),
     swaps: BTreeMap<(Generation, Digest), u32>,
     stops: BTreeMap<Generation, u32>,

@@ -1,5 +1,5 @@
-//! Runs the chaos rounds (seeded runs with random faults) on real sockets, disks and clocks.
-//! `ROUNDS` sets the number of rounds, `FROM` the first seed, and `AT_ONCE` the concurrency.
+//! Runs the chaos rounds on real sockets, disks and clocks. `ROUNDS` sets the number of rounds,
+//! `FROM` the first seed, and `AT_ONCE` the concurrency.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -247,8 +247,8 @@ async fn unsettled_reason(cluster: &Arc<ChaosCluster>) -> Option<String> {
         let nodes: Vec<_> = state.nodes.values().collect();
         return Some(format!("{stuck_drain}: {nodes:?}"));
     }
-    // No member is added while a node holds a slot (the right to be unavailable for an update),
-    // which a paused plan can do indefinitely. Ignore members that are still waiting to be added.
+    // No member is added while a node holds a slot, which a paused plan can do indefinitely. Ignore
+    // members that are still waiting to be added.
     let slot_held = state.nodes.values().any(|node| node.slot.is_some());
     let mut states = cluster.states();
     states.retain(|(_, state)| !slot_held || state.head.applied > 0);

@@ -1,6 +1,6 @@
-//! Derives the configuration of a chaos round (a run with random faults) from its seed: the cluster
-//! size, the update strategy, and the good and bad releases that clients roll out. Deadlines are
-//! short, so that a rolling update takes seconds.
+//! Derives the configuration of a chaos round from its seed: the cluster size, the update strategy,
+//! and the good and bad releases that clients roll out. Deadlines are short, so that a rolling
+//! update takes seconds.
 
 use std::collections::BTreeMap;
 

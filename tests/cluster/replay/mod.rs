@@ -1,5 +1,4 @@
-//! The replay suite: the chaos suite's rounds (runs of a cluster with random faults), made exactly
-//! reproducible from a seed.
+//! The replay suite: the chaos suite's rounds, made exactly reproducible from a seed.
 //!
 //! Three or five members run the real openraft, store, network code, leader loops and host drivers
 //! in one thread, on hosts of the `turmoil` network simulator. All randomness and time derive from

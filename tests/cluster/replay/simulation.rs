@@ -1,5 +1,4 @@
-//! Runs one chaos round (a seeded run of a cluster with random faults) deterministically, in the
-//! `turmoil` network simulator.
+//! Runs one chaos round deterministically, in the `turmoil` network simulator.
 //!
 //! The round is a turmoil client. Only code outside the simulation can start or crash a host, so
 //! the round queues a `HostCommand`, which is carried out between two simulation steps.

@@ -1,6 +1,5 @@
-//! Crashes a host at each fail point (a labelled place at which the process kills itself with
-//! SIGKILL, signal 9) of `cluster init`, `cluster join` and the first `serve`. Repeating the
-//! command must either succeed or report that it has already succeeded.
+//! Crashes a host at each fail point of `cluster init`, `cluster join` and the first `serve`.
+//! Repeating the command must either succeed or report that it has already succeeded.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::Output;

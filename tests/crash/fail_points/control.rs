@@ -1,5 +1,4 @@
-//! Arms a fail point (a labelled place at which the daemon kills itself), waits for the crash, and
-//! checks the host and the cluster afterwards.
+//! Arms a fail point, waits for the crash, and checks the host and the cluster afterwards.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -1,6 +1,5 @@
-//! Lists every fail point (a labelled place at which a test build can kill itself) in the source,
-//! with the scenario in which a process reaches it. In the labels, `image` is a Raft snapshot and
-//! `ledger` is the host's durable record of its progress.
+//! Lists every fail point in the source, with the scenario in which a process reaches it. In the
+//! labels, `image` is a Raft snapshot and `ledger` is the host's durable record of its progress.
 //!
 //! The module also selects the fail points that a run covers, and tests that the list matches the
 //! source.

@@ -1,6 +1,5 @@
-//! Crashes a former leader at each fail point (a labelled place at which it kills itself) of Raft
-//! log truncation. It restarts with uncommitted entries that no other member has, and must discard
-//! them.
+//! Crashes a former leader at each fail point of Raft log truncation. It restarts with uncommitted
+//! entries that no other member has, and must discard them.
 
 use std::time::Duration;
 

@@ -1,6 +1,5 @@
-//! Crashes a real daemon at each fail point (a labelled place at which it kills itself) that it
-//! reaches during a node's update. After a restart of the daemon, the plan (the rolling update)
-//! must complete in time (invariant I11).
+//! Crashes a real daemon at each fail point that it reaches during a node's update. After a restart
+//! of the daemon, the plan must complete in time (invariant I11).
 
 use std::time::Duration;
 
@@ -82,7 +81,7 @@ async fn run_case(
     scenario: Scenario,
     number: usize,
 ) -> Result<String, String> {
-    // Publish a new release, and note where the journal (the audit log) ends.
+    // Publish a new release, and note where the journal ends.
     let observer = stage::observe(cluster).await;
     let (updated_node, crashing_node) = choose_nodes(cluster, scenario, number).await;
     let version = format!("1.0.{}", number + 1);

@@ -1,6 +1,5 @@
-//! Crashes a member at each fail point (a labelled place at which it kills itself) of receiving and
-//! installing a Raft snapshot. The member needs one because the leader purged its log while the
-//! member was down.
+//! Crashes a member at each fail point of receiving and installing a Raft snapshot. The member
+//! needs one because the leader purged its log while the member was down.
 
 use std::time::Duration;
 

@@ -168,8 +168,8 @@ fn installed_digests(cluster: &Cluster) -> Vec<String> {
     hosts.map(|host| digest_of(&host.install_path())).collect()
 }
 
-/// Checks that the plan, every record read from the journal (the audit log) before the cut, and the
-/// response stored for the idempotency key `key` still exist (I12).
+/// Checks that the plan, every record read from the journal before the cut, and the response stored
+/// for the idempotency key `key` still exist (I12).
 async fn check_writes_survived(
     cluster: &Cluster,
     before: &[Record],

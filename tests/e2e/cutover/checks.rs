@@ -1,6 +1,6 @@
 //! Checks for hard forks, in which all databases stop before any starts the new release. The old
 //! and new releases must never serve or run at the same time. Every session must be either
-//! delegated (handed over to the new release) or explicitly aborted.
+//! delegated or explicitly aborted.
 
 use std::collections::BTreeMap;
 

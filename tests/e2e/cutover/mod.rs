@@ -47,7 +47,7 @@ fn hold_file(cluster: &Cluster, name: &str) -> PathBuf {
 }
 
 /// Starts a cluster with a drain hook that waits on `hold_file`, and with an adapter that can
-/// delegate sessions (hand them over to the new release).
+/// delegate sessions.
 async fn setup() -> FaultCluster {
     let timings = Timings {
         quorum_loss_grace: QUORUM_LOSS_GRACE,
@@ -96,8 +96,8 @@ async fn fork_command(cluster: &Cluster, version: &str, in_flight: &str, drain: 
     )
 }
 
-/// Matches the fact (an event in the cluster's journal) that records n1 as partitioned, with the
-/// failure class that the runbook expects.
+/// Matches the fact that records n1 as partitioned, with the failure class that the runbook
+/// expects.
 fn is_cut_off(fact: &Fact) -> bool {
     matches!(fact, Fact::CutOff { node, class: Class::PartitionRequired, .. } if node.as_str() == "n1")
 }

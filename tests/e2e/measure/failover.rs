@@ -1,6 +1,5 @@
 //! Measures leader failover. The leader is killed or frozen at each update step in turn. The result
-//! is the time until the journal (the cluster's audit log) records progress of the plan in a later
-//! Raft term.
+//! is the time until the journal records progress of the plan in a later Raft term.
 //!
 //! `N` sets the number of attempts, and `FROZEN=1` uses SIGSTOP instead of SIGKILL. The output also
 //! counts the attempts that gave no time: `late` if the plan had already ended, and `gated` if the

@@ -113,8 +113,7 @@ async fn calm() {
     );
 }
 
-/// Returns the number of Raft terms that have had a leader so far, according to the journal (the
-/// audit log).
+/// Returns the number of Raft terms that have had a leader so far, according to the journal.
 async fn count_terms(cluster: &Cluster) -> usize {
     let mut journal = Journal::new(cluster.api.clone());
     let deadline = Instant::now() + WAIT_TIMEOUT;

@@ -25,8 +25,7 @@ async fn page() {
         .sign_in(&cluster.hosts[0].ports.api.address(), &alice_token)
         .await;
 
-    // A roll in progress, and then the idle cluster. The long soak (the observation period after
-    // each node's update) leaves time for the screenshot.
+    // A roll in progress, and then the idle cluster. The long soak leaves time for the screenshot.
     let long_soak = by_alice(&["--soak", "12s", "--detach"]);
     assert_eq!(
         roll(&cluster, &Recipe::healthy("1.1.0"), &long_soak).await,

@@ -1,6 +1,6 @@
 //! Measures how long three hosts take to stage a large release when they share it among themselves,
-//! compared with three plain downloads from the origin (the test's web server). A release counts as
-//! staged once it is verified, synced and stored under its digest.
+//! compared with three plain downloads from the origin. A release counts as staged once it is
+//! verified, synced and stored under its digest.
 //!
 //! `MEGABYTES` sets the size of the release.
 

@@ -15,9 +15,8 @@ use super::network::Network;
 use super::reachability::is_dropped;
 use crate::rounds::fault_cluster::FaultCluster;
 
-/// Longer than the longest election and than the validity of a permit (the leader's permission to
-/// drain or restart a node). Shorter than the quorum-loss grace period, after which the plan would
-/// roll back.
+/// Longer than the longest election and than the validity of a permit. Shorter than the quorum-loss
+/// grace period, after which the plan would roll back.
 const PARTITION_DURATION: Duration = Duration::from_millis(4_000);
 
 /// A partition of a three-host cluster.

@@ -1,10 +1,10 @@
 //! Tests rolling updates under network partitions that drop packets.
 //!
 //! Each host runs in its own network namespace, connected by a bridge. The test, its clients and
-//! the origin (the release server) stay outside. Each round installs a good release with one
-//! partition (a cut). Its trace, the record of all that was observed, is then checked against the
-//! invariants in `rules`. Every partition is shorter than the quorum-loss grace period, so nothing
-//! may be rolled back or started twice.
+//! the origin stay outside. Each round installs a good release with one partition (a cut). Its
+//! trace, the record of all that was observed, is then checked against the invariants in `rules`.
+//! Every partition is shorter than the quorum-loss grace period, so nothing may be rolled back or
+//! started twice.
 //!
 //! `ROUNDS=n FROM=number` runs `n` rounds from that number. By default, each kind of partition runs
 //! once.

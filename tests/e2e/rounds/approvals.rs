@@ -1,5 +1,5 @@
-//! Starts a plan that needs two approvals, for a round (one rolling update with an injected fault).
-//! The approvals are required by a scope, a named group of nodes with its own approvers.
+//! Starts a plan that needs two approvals, for a round. The approvals are required by a scope, a
+//! named group of nodes with its own approvers.
 //!
 //! The creator tries to execute the plan before each approval. If the cluster allowed that, the
 //! invariant checks would find it in the trace, the recorded events of the round.
@@ -43,9 +43,9 @@ pub async fn start_approved_plan(
         format!("/plans/{plan}/approvals"),
     );
     for (signer, name) in signers.iter().zip(&names) {
-        // The responses are ignored, because the invariant checks read the outcome from the journal
-        // (the audit log). The approver's name is unique to this plan, so it also serves as the
-        // idempotency key. The two requests can share it because each token has its own keys.
+        // The responses are ignored, because the invariant checks read the outcome from the
+        // journal. The approver's name is unique to this plan, so it also serves as the idempotency
+        // key. The two requests can share it because each token has its own keys.
         let _ = api.post("/execute", &execute, name, WAIT_TIMEOUT).await;
         // A new plan is at revision 1.
         let approval = signer.sign_approval(cluster, plan, 1, release).await;

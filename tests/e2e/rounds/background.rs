@@ -1,7 +1,6 @@
-//! Background activity for some rounds (rolling updates with an injected fault): state snapshots
-//! under writes, and repeated invalidation of a cached value. A state snapshot is a digest of the
-//! cluster state that a majority signs. While it is open, a write fence rejects writes with HTTP
-//! 423.
+//! Background activity for some rounds: state snapshots under writes, and repeated invalidation of
+//! a cached value. A state snapshot is a digest of the cluster state that a majority signs. While
+//! it is open, a write fence rejects writes with HTTP 423.
 //!
 //! The responses are only recorded here, as events of the round's trace, and are checked later.
 

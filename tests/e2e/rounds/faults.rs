@@ -22,7 +22,7 @@ use super::script::{FaultKind, Script};
 use super::{host_faults, membership};
 
 /// How long one daemon is frozen, or the links are delayed. Longer than the longest election and
-/// than the validity of a permit (the leader's permission to drain or restart a node).
+/// than the validity of a permit.
 const FREEZE_TIME: Duration = Duration::from_millis(5_000);
 /// How long two daemons are frozen. Together with the election that follows, it is shorter than the
 /// quorum-loss grace period, after which the plan would roll back.
@@ -261,7 +261,7 @@ async fn fail_health_checks(test_cluster: &FaultCluster, name: &str) {
     set_fault("none").await;
 }
 
-/// Flips one bit of the new binary that the host has staged (downloaded and verified).
+/// Flips one bit of the new binary that the host has staged.
 fn corrupt_staged_binary(test_cluster: &FaultCluster, name: &str, sha256: &str) {
     let directory = &test_cluster.cluster.host(name).unwrap().directory;
     let path = directory.join("updater/artifacts").join(sha256);

@@ -162,8 +162,8 @@ async fn check_old_id_rejected(test_cluster: &mut FaultCluster, name: &str) -> R
     .map_err(|why| format!("while {name} ran under its old ID: {why}"))
 }
 
-/// Describes a Raft term opened since `first_record` of the journal (the audit log), unless it came
-/// from the leadership transfer that precedes the leader's own update.
+/// Describes a Raft term opened since `first_record` of the journal, unless it came from the
+/// leadership transfer that precedes the leader's own update.
 fn unexpected_election(journal: &Journal, first_record: usize) -> Option<String> {
     let new_records = || journal.records[first_record..].iter();
     let opened = new_records().filter(|record| matches!(record.fact, Fact::TermOpened { .. }));

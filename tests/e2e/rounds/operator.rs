@@ -29,8 +29,8 @@ pub fn trace_plan(plan: PlanId, release: &Release, script: &Script) -> Plan {
     }
 }
 
-/// Publishes the round's release at the origin (the test's web server), and damages the file there
-/// if the script says so. Returns the release and the plan's request body.
+/// Publishes the round's release at the origin, and damages the file there if the script says so.
+/// Returns the release and the plan's request body.
 pub async fn publish(test_cluster: &FaultCluster, script: &Script) -> (Release, Value) {
     // Derive the version from the newest plan's number, which only grows, so that no round is a
     // downgrade of an earlier one.

@@ -1,8 +1,8 @@
 //! Runs one round of the fault-injection test, on real daemon and database processes.
 //!
 //! A round starts traffic and an update plan, injects the fault that its `Script` selects, waits
-//! for the plan to settle (end or pause), optionally rolls back, and builds the trace (the record
-//! of all that was observed). It then recovers the cluster for the next round.
+//! for the plan to settle (end or pause), optionally rolls back, and builds the trace. It then
+//! recovers the cluster for the next round.
 
 use std::time::Duration;
 

@@ -25,7 +25,7 @@ impl Random {
     }
 }
 
-/// How the release behaves, or how the origin (the test's web server) serves it.
+/// How the release behaves, or how the origin serves it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReleaseKind {
     /// A good release.
@@ -218,8 +218,8 @@ impl Script {
 }
 
 impl ReleaseKind {
-    /// Returns the name of the fault to build into the reference node (the test database), or
-    /// `None` if the binary itself is good.
+    /// Returns the name of the fault to build into the reference node, or `None` if the binary
+    /// itself is good.
     pub const fn fault(self) -> Option<&'static str> {
         match self {
             Self::SlowHealth => Some("slow-health=500"),

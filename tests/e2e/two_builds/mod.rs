@@ -1,9 +1,9 @@
 //! Tests a released build of aegis-updates and this build in one cluster of real daemons.
 //!
-//! Daemons are upgraded and downgraded host by host during rolls (rolling updates of the database).
-//! In each direction, the first host catches up from a Raft snapshot that the other build sends.
-//! `cluster finalize` then raises the cluster version, which selects the data formats in use, to
-//! the newest. A released build that does not support that version must then refuse to start.
+//! Daemons are upgraded and downgraded host by host during rolls. In each direction, the first host
+//! catches up from a Raft snapshot that the other build sends. `cluster finalize` then raises the
+//! cluster version, which selects the data formats in use, to the newest. A released build that
+//! does not support that version must then refuse to start.
 //!
 //! `cargo xtask upgrade` runs this test once for each release with stored format 2.
 

@@ -1,8 +1,8 @@
 //! Fuzzes the messages between cluster members, both Raft's (`raft_bodies`) and the daemon's own
 //! (`peer_bodies`). A message that decodes must survive a round trip.
 //!
-//! An input is one byte that selects the message type, followed by the body. The seeds (valid
-//! inputs to mutate) use a subset of the log entries from simulation runs.
+//! An input is one byte that selects the message type, followed by the body. The seeds use a subset
+//! of the log entries from simulation runs.
 
 use aegis_updates_core::access::principal::{Principal, Role};
 use aegis_updates_core::base::digest::Digest;

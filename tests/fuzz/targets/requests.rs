@@ -1,6 +1,6 @@
 //! Fuzzes the path, query, headers and body of API requests, against the real router with an
 //! in-memory cluster service. No request may cause a server error, every error must have the
-//! standard JSON fields, and a rejected request must not write to the journal (the audit log).
+//! standard JSON fields, and a rejected request must not write to the journal.
 
 use std::sync::Arc;
 

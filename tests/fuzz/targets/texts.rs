@@ -1,6 +1,6 @@
 //! Fuzzes the parsers for short strings in paths, files and flags: names, IDs, digests, durations,
-//! roles, allowed download URLs (`Origins`) and join tickets (the secrets with which hosts join a
-//! cluster). No parser may panic, and every value except `Origins` must survive a round trip.
+//! roles, allowed download URLs (`Origins`) and join tickets. No parser may panic, and every value
+//! except `Origins` must survive a round trip.
 
 use std::fmt::{Debug, Display};
 use std::str::FromStr;

@@ -1,5 +1,5 @@
-//! Tests the normal behavior of the reference node (the test database): durability, peer discovery,
-//! login, backups and shutdown.
+//! Tests the normal behavior of the reference node: durability, peer discovery, login, backups and
+//! shutdown.
 //!
 //! Also tests the trailer, a record of the version and faults that the `mint` subcommand appends to
 //! the binary to make it a release.

@@ -1,6 +1,6 @@
-//! Tests each fault mode of the reference node (the test database) by observing a real process. A
-//! release's faults are stored in its trailer, a record appended to the binary. A number in a
-//! fault, as in `exit-after=1500`, is in milliseconds.
+//! Tests each fault mode of the reference node by observing a real process. A release's faults are
+//! stored in its trailer, a record appended to the binary. A number in a fault, as in
+//! `exit-after=1500`, is in milliseconds.
 //!
 //! `wait_for_exit` returns `Some(Ok(code))`, `Some(Err(signal))`, or `None` if the process is still
 //! running after the timeout. Signal 6 is SIGABRT, and 15 is SIGTERM.

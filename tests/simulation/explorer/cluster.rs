@@ -128,8 +128,8 @@ impl Model {
         self.append_decided(Some(Command::OpenTerm(OpenTerm { idle_ms: Some(0) })));
     }
 
-    /// Delivers a message from the host at index `from` to the leader. A request for a permit (a
-    /// short lease to drain or restart) is appended only if it passes the leader's safety checks.
+    /// Delivers a message from the host at index `from` to the leader. A request for a permit is
+    /// appended only if it passes the leader's safety checks.
     pub fn deliver(&mut self, from: usize, message: Message) {
         let actor = Principal::Member {
             member: member(from),

@@ -1,6 +1,6 @@
 //! Models the hosts for the state-space explorer, a test that tries every order of events in a
-//! small cluster. It drives each host's agent (the real per-host state machine) and simulates the
-//! agent's effects (operations on the host). Hosts are identified by their index in `Model::hosts`.
+//! small cluster. It drives each host's agent and simulates the agent's effects. Hosts are
+//! identified by their index in `Model::hosts`.
 //!
 //! To limit the state space, effects that are invisible from outside the host run immediately.
 //! Draining, swapping the binary, stopping and starting are separate moves, which the explorer
@@ -33,8 +33,7 @@ impl Model {
         }
     }
 
-    /// Sends an agent its periodic inputs once. Returns true if its ledger (durable progress
-    /// record) changed.
+    /// Sends an agent its periodic inputs once. Returns true if its ledger changed.
     fn step_agent(&mut self, index: usize) -> bool {
         let ledger = self.hosts[index].machine.ledger.clone();
         let at_ms = self.now_ms;

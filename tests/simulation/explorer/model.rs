@@ -33,7 +33,7 @@ pub const PLAN: PlanId = PlanId(1);
 pub struct Setup {
     /// The index of a host on which the new binary is never healthy.
     pub bad_host: Option<usize>,
-    /// A seeded bug: each new leader frees every slot (a node's right to be down).
+    /// A seeded bug: each new leader frees every slot.
     pub new_leaders_free_slots: bool,
 }
 
@@ -51,7 +51,7 @@ pub struct ModelHost {
     pub machine: Machine,
     pub model: HostModel,
     pub ready: bool,
-    /// The running effect (an operation on the host), with its ID.
+    /// The running effect, with its ID.
     pub in_flight: Option<(u64, Effect)>,
     /// The daemon took the database out of rotation while it was serving.
     pub down_by_plan: bool,

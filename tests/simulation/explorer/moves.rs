@@ -313,7 +313,7 @@ impl Model {
     }
 
     /// Returns whether the plan has ended or waits for an operator, and no healthy database is out
-    /// of rotation or holds a slot (a unit of the disruption budget).
+    /// of rotation or holds a slot.
     pub fn is_settled(&self) -> bool {
         let plan = self.committed.state.plans.get(&PLAN);
         let has_ended = plan.is_some_and(|plan| {

@@ -71,8 +71,7 @@ fn i16_catches_invalid_approvals() {
     // Nor does that of a token that was issued by a replaced ("ousted") administrator.
     history.tokens.get_mut("fred").unwrap().is_ousted = true;
     assert!(!can_start(&history, &[(1, "fred")]));
-    // If the plan touches a scope (a group of nodes), all its approvers except the author must
-    // approve.
+    // If the plan touches a scope, all its approvers except the author must approve.
     let scope = Scope {
         name: name(9),
         nodes: [name(2)].into(),

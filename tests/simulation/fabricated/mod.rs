@@ -1,11 +1,11 @@
 //! Tests of the simulation's invariant checks. Each test starts from the committed state of a
-//! simulated cluster (`world.oracle.state`). It fabricates a state, a command or a journal fact (an
-//! audit event) that violates an invariant, and asserts that the check rejects it. A check that
-//! cannot fail would prove nothing.
+//! simulated cluster (`world.oracle.state`). It fabricates a state, a command or a journal fact
+//! that violates an invariant, and asserts that the check rejects it. A check that cannot fail
+//! would prove nothing.
 //!
-//! A grant is the leader's decision to disrupt a node. It gives the node a slot (its right to be
-//! down), and the host then requests permits (short leases) to drain and restart. This file has the
-//! shared helpers, and covers:
+//! A grant is the leader's decision to disrupt a node. It gives the node a slot, and the host then
+//! requests permits (short leases) to drain and restart. This file has the shared helpers, and
+//! covers:
 //!
 //! - I1: a grant needs enough other healthy databases and a free slot.
 //! - I2: plans never have more than `max_unavailable` nodes down.

@@ -1,10 +1,10 @@
-//! Tests that the simulation's invariant checks catch violations of operator controls: holds
-//! (temporary bans on updates), maintenance windows, canary nodes, overrides, previews, cache
-//! invalidations (I20) and authorization (I23).
+//! Tests that the simulation's invariant checks catch violations of operator controls: holds,
+//! maintenance windows, canary nodes, overrides, previews, cache invalidations (I20) and
+//! authorization (I23).
 //!
-//! Most tests fabricate a grant (the leader's decision to disrupt a node) that a control should
-//! have blocked. A gate is one of the safety checks that a grant must pass. `CommandHistory` is the
-//! checks' own record of what operators have requested.
+//! Most tests fabricate a grant that a control should have blocked. A gate is one of the safety
+//! checks that a grant must pass. `CommandHistory` is the checks' own record of what operators have
+//! requested.
 
 use aegis_updates_core::access::principal::{Principal, Role};
 use aegis_updates_core::base::digest::Digest;

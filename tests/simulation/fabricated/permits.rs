@@ -3,9 +3,8 @@
 //! test fabricates the violation in a copy of a simulated cluster's state.
 //!
 //! A grant is the leader's decision to disrupt a node. A permit is a short lease that the host then
-//! needs to drain or restart. It names a generation (the node's instruction counter) and an
-//! attempt. The restart permit is the commit point, after which undoing the update takes a rollback
-//! instead of a simple revert.
+//! needs to drain or restart. It names a generation and an attempt. The restart permit is the
+//! commit point, after which undoing the update takes a rollback instead of a simple revert.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,5 @@
 //! A host that cannot report for a long time drops its progress reports and keeps only its result.
-//! The cluster must accept that result even though it has seen no other report for that generation
-//! (one numbered instruction to the host).
+//! The cluster must accept that result even though it has seen no other report for that generation.
 //!
 //! Commands are applied directly to a copy of a simulated cluster's committed state
 //! (`world.oracle.state`).

@@ -1,9 +1,8 @@
 //! If a node's rollback fails, the node becomes `NeedsOperator`, the plan ends `Failed`, and no
 //! other node is touched.
 //!
-//! A grant is the leader's decision to disrupt a node, and gives the node a slot (its right to be
-//! down). The node's commit point is its restart permit. After that, undoing its update takes a
-//! rollback.
+//! A grant is the leader's decision to disrupt a node, and gives the node a slot. The node's commit
+//! point is its restart permit. After that, undoing its update takes a rollback.
 //!
 //! Commands are applied directly to a copy of a simulated cluster's committed state
 //! (`world.oracle.state`).

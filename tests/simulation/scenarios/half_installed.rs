@@ -1,5 +1,5 @@
 //! The new binary is installed, but the old process ignored the stop signal and is still running.
-//! The node frees its slot (its right to be down), but still needs a rollback.
+//! The node frees its slot, but still needs a rollback.
 //!
 //! Commands are applied directly to a copy of a simulated cluster's committed state
 //! (`world.oracle.state`).

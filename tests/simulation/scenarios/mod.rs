@@ -149,9 +149,8 @@ fn apply_after_gap(
     apply(state, position, &submission).result.map(|_| ())
 }
 
-/// Applies a rollback grant (the leader's decision to roll a node back) for `node`. `is_unhealthy`
-/// means that it is granted because the node is unhealthy. `healthy` supplies the health sample of
-/// each node.
+/// Applies a rollback grant for `node`. `is_unhealthy` means that it is granted because the node is
+/// unhealthy. `healthy` supplies the health sample of each node.
 fn grant_rollback(
     state: &mut State,
     node: &NodeName,

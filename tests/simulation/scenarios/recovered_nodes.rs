@@ -1,5 +1,5 @@
-//! An unhealthy node is rolled back without waiting for a free slot (a node's right to be down). If
-//! it recovers first, it needs an ordinary slot that counts against `max_unavailable`.
+//! An unhealthy node is rolled back without waiting for a free slot. If it recovers first, it needs
+//! an ordinary slot that counts against `max_unavailable`.
 //!
 //! Commands are applied directly to a copy of a simulated cluster's committed state
 //! (`world.oracle.state`).
@@ -24,8 +24,7 @@ use super::{
 #[test]
 fn recovered_node_waits_for_an_ordinary_slot() {
     let mut world = form_cluster(1, fixed_config(5));
-    // Finds a node that is soaking (under observation after its update), and a follower that is
-    // already updated.
+    // Finds a node that is soaking, and a follower that is already updated.
     let find_nodes = |state: &State| {
         let plan = state.active_plan()?;
         let soaking_status = Status::Updating {
@@ -98,9 +97,8 @@ fn recovered_node_waits_for_an_ordinary_slot() {
     assert_eq!(try_rollback(&mut state, &unhealthy, false), Ok(()));
 }
 
-/// Applies a rollback grant (the leader's decision to roll a node back) for `node`. If
-/// `is_unhealthy` is set, it is granted because `node` is unhealthy, and the health samples say so.
-/// All other samples are healthy.
+/// Applies a rollback grant for `node`. If `is_unhealthy` is set, it is granted because `node` is
+/// unhealthy, and the health samples say so. All other samples are healthy.
 fn try_rollback(state: &mut State, node: &NodeName, is_unhealthy: bool) -> Result<(), Refusal> {
     grant_rollback(state, node, is_unhealthy, |name| {
         !is_unhealthy || name != node

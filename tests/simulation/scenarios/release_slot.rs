@@ -1,8 +1,8 @@
-//! Tests `node release-slot`, with which an operator frees the slot (the right to be down) of a
-//! node whose host is unreachable.
+//! Tests `node release-slot`, with which an operator frees the slot of a node whose host is
+//! unreachable.
 //!
 //! A node gets its slot with a grant, the leader's decision to disrupt it. Its host then needs a
-//! permit (a short lease) to drain, and another to restart.
+//! permit to drain, and another to restart.
 //!
 //! The tests run on a simulated cluster (`World`), whose committed state is `world.oracle.state`.
 

@@ -1,8 +1,7 @@
-//! Situations in which a rollback could get stuck with nodes holding their slots (their right to be
-//! down).
+//! Situations in which a rollback could get stuck with nodes holding their slots.
 //!
 //! A node gets its slot with a grant, the leader's decision to disrupt it. Its host then needs a
-//! permit (a short lease) for each disruptive step.
+//! permit for each disruptive step.
 //!
 //! The tests run on a simulated cluster (`World`), whose committed state is `world.oracle.state`.
 
@@ -72,10 +71,10 @@ fn make_unhealthy(world: &mut World, id: MemberId, until_ms: u64) {
     process.expect("the database is running").unhealthy_until_ms = until_ms;
 }
 
-/// One node is soaking (under observation after its update). Another gets a rollback grant for
-/// being unhealthy, but recovers before its permit. Both are now healthy slot holders, and each
-/// one's permit is rejected because the other counts as down. If the leader renewed their grants
-/// whenever they became stale, neither would ever return its slot.
+/// One node is soaking. Another gets a rollback grant for being unhealthy, but recovers before its
+/// permit. Both are now healthy slot holders, and each one's permit is rejected because the other
+/// counts as down. If the leader renewed their grants whenever they became stale, neither would
+/// ever return its slot.
 #[test]
 fn two_healthy_nodes_with_slots_do_not_wait_for_each_other() {
     let mut world = three_nodes(1);

@@ -1,8 +1,8 @@
 //! Nodes that a plan has skipped or failed must get no further permits, and must not obstruct a
 //! rollback.
 //!
-//! A grant is the leader's decision to disrupt a node. The node's host then needs a permit (a short
-//! lease) to drain, and another to restart.
+//! A grant is the leader's decision to disrupt a node. The node's host then needs a permit to
+//! drain, and another to restart.
 //!
 //! Commands are applied directly to a copy of a simulated cluster's committed state
 //! (`world.oracle.state`).

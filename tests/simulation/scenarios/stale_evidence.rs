@@ -1,6 +1,6 @@
-//! The state can change between the leader's proposal of a grant (the decision to disrupt a node)
-//! and its commit. The state machine must repeat the safety checks (gates) when it applies the
-//! grant, using the health samples recorded in it.
+//! The state can change between the leader's proposal of a grant and its commit. The state machine
+//! must repeat the safety checks (gates) when it applies the grant, using the health samples
+//! recorded in it.
 //!
 //! Commands are applied directly to a copy of a simulated cluster's committed state
 //! (`world.oracle.state`).
@@ -14,9 +14,9 @@ use aegis_updates_core::state_machine::state::State;
 
 use super::{PLAN_TIMEOUT_MS, apply_as_leader, diagnostics, grant_rollback, three_nodes};
 
-/// A node that holds a slot (its right to be down) can be granted a rollback without the
-/// `min_available` check. If the slot is freed before the grant is applied, the check must run, or
-/// the rollback could leave too few healthy databases.
+/// A node that holds a slot can be granted a rollback without the `min_available` check. If the
+/// slot is freed before the grant is applied, the check must run, or the rollback could leave too
+/// few healthy databases.
 #[test]
 fn rollback_grant_is_rechecked_after_slot_is_freed() {
     let mut world = three_nodes(1);

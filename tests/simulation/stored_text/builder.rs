@@ -84,7 +84,7 @@ impl Log {
         self.append(Principal::Member { member }, 0, command.into());
     }
 
-    /// Advances run time (the replicated clock for deadlines) by at least `time`, using ticks.
+    /// Advances run time by at least `time`, using ticks.
     pub fn wait(&mut self, time: Millis) {
         for _ in 0..time.0.div_ceil(RUN_STEP_MAX.0) {
             let member = MemberId(1);
@@ -135,7 +135,7 @@ impl Log {
         }
     }
 
-    /// Appends a grant (the leader's decision to disrupt a node), with every node healthy.
+    /// Appends a grant, with every node healthy.
     pub fn grant(&mut self, number: u64, purpose: Purpose) {
         let healthy = |node: &NodeName| Evidence {
             node: node.clone(),
@@ -154,7 +154,7 @@ impl Log {
         self.append_as_member(1, grant);
     }
 
-    /// Accepts a node's permit (a short lease to drain, restart or start).
+    /// Accepts a node's permit.
     pub fn permit(&mut self, number: u64, kind: PermitKind) {
         let node = name(number);
         let permit = Permit {

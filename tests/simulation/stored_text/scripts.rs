@@ -198,8 +198,7 @@ fn quarantines(log: &mut Log) {
     log.append_as_admin(TrustRepository { repository });
 }
 
-/// Advances the identity epoch (the period with fixed members and administrators) during a hard
-/// fork (an update in which the two versions must never run together).
+/// Advances the identity epoch during a hard fork.
 fn epoch_fence(log: &mut Log) {
     log.start(Some(release()), hard_fork_strategy());
     log.advance_epoch();

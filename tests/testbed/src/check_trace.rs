@@ -1,5 +1,5 @@
-//! `cargo xtask demo --check FILE`: checks the invariants on a saved trace (the recorded events of
-//! a test run), without running any daemons.
+//! `cargo xtask demo --check FILE`: checks the invariants on a saved trace, without running any
+//! daemons.
 
 use std::path::Path;
 

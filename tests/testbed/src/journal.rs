@@ -1,6 +1,6 @@
-//! Reads the cluster's journal (its audit log) incrementally through the API. Each record holds one
-//! event, called a fact. This module tracks the leader of each Raft term, and converts the records
-//! into node steps for the report and into progress lines for the console.
+//! Reads the cluster's journal incrementally through the API. Each record holds one event, called a
+//! fact. This module tracks the leader of each Raft term, and converts the records into node steps
+//! for the report and into progress lines for the console.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -13,9 +13,9 @@
 //! - `support`, `stage`, `simulation` and `in_process` are harnesses that the test suites share.
 //!
 //! The checks on real daemons do not trust the daemons' own reports. The balancer, the observer and
-//! the report request nothing from a daemon except `/ready`. Events from the journal (the cluster's
-//! audit log) reach the report as plain data. The driver uses only what an operator has: processes,
-//! the CLI and the public API.
+//! the report request nothing from a daemon except `/ready`. Events from the journal reach the
+//! report as plain data. The driver uses only what an operator has: processes, the CLI and the
+//! public API.
 
 #![cfg(feature = "simulation")]
 #![allow(

@@ -1,8 +1,7 @@
 //! Computes per-node timings for the scenario report, by grouping the step events in the journal
-//! (the cluster's audit log) into node updates. A node update covers one node from its grant (the
-//! leader's decision to disrupt it) to its result. A rollback of the node counts as a separate
-//! update. Staging, which downloads and verifies the binary, happens before the grant and is timed
-//! separately.
+//! into node updates. A node update covers one node from its grant to its result. A rollback of the
+//! node counts as a separate update. Staging, which downloads and verifies the binary, happens
+//! before the grant and is timed separately.
 //!
 //! Step durations come from the journal. The process start and exit times that `observer` reads
 //! from `/proc` separate the overhead of aegis-updates from the time that the database takes.
@@ -42,7 +41,7 @@ pub struct NodeUpdate {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Overhead {
     /// From the end of the previous update to this one's drain. It covers any leadership transfer,
-    /// the grant, and the drain permit (the host's committed request to start draining).
+    /// the grant, and the drain permit.
     pub scheduling_ms: u64,
     /// The time in `Flushing`, `BackingUp` and `Swapping`.
     pub files_ms: u64,

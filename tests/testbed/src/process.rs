@@ -77,8 +77,7 @@ impl Scanner {
     fn directory_of(&self, pid: u32) -> Option<usize> {
         let bytes = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         let text = String::from_utf8_lossy(&bytes);
-        // Skip a rehearsal (a trial run on a copy of the data). It has the database's arguments but
-        // runs from a private tmpfs.
+        // Skip a rehearsal. It has the database's arguments but runs from a private tmpfs.
         if text.starts_with("/dev/shm/") {
             return None;
         }

@@ -1,5 +1,5 @@
 //! Test releases, identified by their digests. A release is an existing binary, or a variant of the
-//! reference node (the stand-in database) created by `reference-node mint`.
+//! reference node created by `reference-node mint`.
 //!
 //! Executables are always written by child processes. If this process had one open for writing
 //! while another thread forked, starting it would fail with "text file busy".

@@ -8,8 +8,8 @@ use super::{balancer, load};
 use crate::node_updates::StepFact;
 use crate::observations::Observations;
 
-/// Everything that the journal (the cluster's audit log), the clients, the load balancer and the
-/// process observer recorded during one scenario.
+/// Everything that the journal, the clients, the load balancer and the process observer recorded
+/// during one scenario.
 #[derive(Debug, Clone)]
 pub struct ScenarioResult {
     pub name: String,

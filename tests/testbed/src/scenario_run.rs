@@ -1,7 +1,6 @@
-//! Runs one scenario: starts an update plan through the public API and follows it in the journal
-//! (the cluster's audit log). The load generator and the observer of the database processes run
-//! from before the plan's first step until after its last. Callers such as `scenarios` inject any
-//! faults.
+//! Runs one scenario: starts an update plan through the public API and follows it in the journal.
+//! The load generator and the observer of the database processes run from before the plan's first
+//! step until after its last. Callers such as `scenarios` inject any faults.
 
 use std::time::Duration;
 

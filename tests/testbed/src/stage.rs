@@ -1,6 +1,6 @@
 //! Helpers that the end-to-end tests share. They form and reconfigure a cluster, run the CLI on a
-//! host, signal processes, remove members, and wait for facts (events in the journal, the cluster's
-//! audit log). Some read the status of a scope, which is a named group of nodes.
+//! host, signal processes, remove members, and wait for facts. Some read the status of a scope,
+//! which is a named group of nodes.
 
 use std::path::PathBuf;
 use std::process::Output;
@@ -27,9 +27,9 @@ use crate::timings::Timings;
 /// The default timeout for waits. Daemons and databases start within seconds, but the machine may
 /// be loaded.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Flags that shorten the waits of `roll` (a rolling update), whose defaults are meant for
-/// production. `--soak` is how long an updated node is monitored. The other two give a load
-/// balancer time to notice that a node has left or returned to rotation.
+/// Flags that shorten the waits of `roll`, whose defaults are meant for production. `--soak` is how
+/// long an updated node is monitored. The other two give a load balancer time to notice that a node
+/// has left or returned to rotation.
 pub const FAST_ROLL_FLAGS: [&str; 6] = [
     "--soak",
     "1s",

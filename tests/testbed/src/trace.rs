@@ -3,8 +3,8 @@
 //! format: a header, then one event per line. The key `line` holds the kind of event, and
 //! `serde(rename)` gives the names in the file that differ from those in the code.
 //!
-//! Times come from the run's monotonic `Clock`, except that journal facts (events from the
-//! cluster's audit log) keep the leader's timestamps.
+//! Times come from the run's monotonic `Clock`, except that journal facts keep the leader's
+//! timestamps.
 
 use std::collections::{BTreeMap, BTreeSet};
 

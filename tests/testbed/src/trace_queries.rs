@@ -1,6 +1,5 @@
-//! Queries on a trace (the recorded events of a test run), used by the invariant checks in `rules`.
-//! Facts are the events from the journal, the cluster's audit log. The checked time range starts at
-//! `header.from_ms`.
+//! Queries on a trace, used by the invariant checks in `rules`. Facts are the events from the
+//! journal, the cluster's audit log. The checked time range starts at `header.from_ms`.
 
 use std::collections::BTreeSet;
 

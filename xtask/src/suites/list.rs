@@ -30,7 +30,7 @@ pub enum BuildKind {
 }
 
 const MANY_SEEDS: &[(&str, &str)] = &[("SEEDS", "1000")];
-/// Crash at every fail point (a labelled place in the code) instead of a sample.
+/// Crash at every fail point instead of a sample.
 const ALL_LABELS: &[(&str, &str)] = &[("LABELS", "all")];
 /// Random requests per API operation, in addition to those derived from the OpenAPI description.
 const MANY_EXAMPLES: &[(&str, &str)] = &[("EXAMPLES", "100")];

@@ -1,5 +1,5 @@
-//! Checks on what was observed in a chaos round (a seeded run of a cluster with random faults), one
-//! per file. The checks that all test suites share are in the testbed's `rules` module.
+//! Checks on what was observed in a chaos round, one per file. The checks that all test suites
+//! share are in the testbed's `rules` module.
 
 pub mod durability;
 pub mod lineage;

@@ -213,8 +213,7 @@ impl Host {
         })
     }
 
-    /// Returns the `database` section of the configuration, for the reference node (the stand-in
-    /// database that tests use).
+    /// Returns the `database` section of the configuration, for the reference node.
     fn aegis_database(&self, timings: &Timings, peers: &[String]) -> config::Database {
         let heartbeat_ms = timings.database_heartbeat.0.to_string();
         config::Database {

@@ -1,11 +1,11 @@
-//! Fixtures that bring a `Rig` (one real Raft member inside the test process) to the state that a
-//! test needs, such as a formed cluster or a running plan.
+//! Fixtures that bring a `Rig` to the state that a test needs, such as a formed cluster or a
+//! running plan.
 //!
 //! Only the first node has a real member. The others exist only in the cluster state, and the
 //! fixtures append the entries that their hosts and the leader would propose.
 //!
-//! In a plan, each host first stages (downloads and verifies) the release. The leader then grants a
-//! node's update, and its host needs a permit (a short lease) to drain or restart.
+//! In a plan, each host first stages the release. The leader then grants a node's update, and its
+//! host needs a permit to drain or restart.
 
 use std::collections::BTreeSet;
 

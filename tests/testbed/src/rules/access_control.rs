@@ -1,5 +1,5 @@
-//! Checks invariant I23 on a trace (the recorded events of a test run): a request without the
-//! required role changes nothing, and no secret leaks.
+//! Checks invariant I23 on a trace: a request without the required role changes nothing, and no
+//! secret leaks.
 //!
 //! The `secrets` module produces the events. It searches logs, stores and responses for secrets,
 //! and tries to create tokens without the admin role.

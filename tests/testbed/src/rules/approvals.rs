@@ -1,10 +1,9 @@
-//! Checks invariant I16 on a trace (the recorded events of a test run): an update starts only with
-//! the required approvals.
+//! Checks invariant I16 on a trace: an update starts only with the required approvals.
 //!
 //! They must come from distinct keys and unrevoked tokens, and not from the plan's author. Each
-//! must be a valid signature over the plan's revision and digest. If the plan touches a scope (a
-//! named group of nodes), every approver of that scope must approve too, except the author. Expiry
-//! is not checked, because the journal (the cluster's audit log) does not record it.
+//! must be a valid signature over the plan's revision and digest. If the plan touches a scope,
+//! every approver of that scope must approve too, except the author. Expiry is not checked, because
+//! the journal does not record it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

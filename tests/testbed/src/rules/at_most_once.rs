@@ -1,4 +1,4 @@
-//! Checks invariant I8 on a trace (the recorded events of a test run): no step takes effect twice.
+//! Checks invariant I8 on a trace: no step takes effect twice.
 //!
 //! Each instruction from the leader to a node has a generation, a per-node counter. A grant is the
 //! instruction to update or roll back. A permit is the host's committed request to drain, restart
@@ -28,8 +28,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
     violations
 }
 
-/// Checks that a journal fact (an audit log event) does not repeat an earlier grant, permit or
-/// result.
+/// Checks that a journal fact does not repeat an earlier grant, permit or result.
 pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), String> {
     match fact {
         Fact::Granted {

@@ -1,6 +1,6 @@
-//! Checks invariant I9 on a trace (the recorded events of a test run): the path at which a
-//! database's binary is installed always holds a complete old or new binary, with its original mode
-//! and owner. A path that was never observed also counts as a violation.
+//! Checks invariant I9 on a trace: the path at which a database's binary is installed always holds
+//! a complete old or new binary, with its original mode and owner. A path that was never observed
+//! also counts as a violation.
 //!
 //! The start lock removes the execute permission while data is copied or restored. Its file must
 //! exist meanwhile, and the permission must be back at the end.

@@ -1,5 +1,5 @@
-//! Checks invariant I20 on a trace (the recorded events of a test run): after any member has
-//! acknowledged a cache invalidation, no member serves a stale value.
+//! Checks invariant I20 on a trace: after any member has acknowledged a cache invalidation, no
+//! member serves a stale value.
 //!
 //! Each cached value carries a cache epoch, a counter that only increases. An invalidation sets the
 //! minimum epoch that may be served for a key.

@@ -1,6 +1,5 @@
-//! Checks invariant I18 on a trace (the recorded events of a test run): acknowledged writes are
-//! never lost, and no client request fails unless a fault or a bad release takes down a serving
-//! database.
+//! Checks invariant I18 on a trace: acknowledged writes are never lost, and no client request fails
+//! unless a fault or a bad release takes down a serving database.
 //!
 //! It is also a violation if the run had no traffic, or if some writes were not read back.
 

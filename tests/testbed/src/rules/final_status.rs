@@ -1,5 +1,4 @@
-//! Checks invariant I10 on a trace (the recorded events of a test run): an update plan's final
-//! status matches the observed processes.
+//! Checks invariant I10 on a trace: an update plan's final status matches the observed processes.
 //!
 //! `Completed` requires the plan's version and binary on every node, and `RolledBack` requires the
 //! binary on none. Mixed versions are allowed only with `Failed` or `Cancelled`, and the API must

@@ -1,10 +1,9 @@
-//! Fixtures for testing the invariant checks: a synthetic trace (the recorded events of a test run)
-//! of a correct update, and constructors for events that make it violate an invariant.
+//! Fixtures for testing the invariant checks: a synthetic trace of a correct update, and
+//! constructors for events that make it violate an invariant.
 //!
 //! Most events are journal facts, the entries of the cluster's audit log. The leader grants a
-//! node's update, which gives the node a slot (the right to be down) and a new generation (a
-//! per-node counter). The host then obtains a permit to drain and one to restart, and reports its
-//! result (`Fact::Answered`).
+//! node's update, which gives the node a slot and a new generation. The host then obtains a permit
+//! to drain and one to restart, and reports its result (`Fact::Answered`).
 //!
 //! In the constructors, `index` is the Raft log index and `number` is the generation. Added facts
 //! are in term 2, the last term of `valid_trace`.

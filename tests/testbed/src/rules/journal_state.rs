@@ -1,7 +1,6 @@
-//! A model of the cluster state, for the invariant checks that evaluate one journal fact (an event
-//! in the cluster's audit log) against the state just before it. A test suite that sees only the
-//! journal rebuilds the model by applying every fact from the first. A suite that sees the real
-//! state can fill it in directly.
+//! A model of the cluster state, for the invariant checks that evaluate one journal fact against
+//! the state just before it. A test suite that sees only the journal rebuilds the model by applying
+//! every fact from the first. A suite that sees the real state can fill it in directly.
 //!
 //! A grant is the leader's decision to update or roll back a node. A permit is the host's committed
 //! request to drain, restart or start its database. `Fact::Answered` is the host's result.

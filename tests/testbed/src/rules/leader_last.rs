@@ -1,9 +1,8 @@
-//! Checks invariant I4 on a trace (the recorded events of a test run): the leader's node is not
-//! disrupted while it leads.
+//! Checks invariant I4 on a trace: the leader's node is not disrupted while it leads.
 //!
 //! A grant is the leader's decision to update a node, and has `first` set if it gives the node a
-//! new slot (the right to be down). The leader's own node gets no new slot unless it is the only
-//! voter, or a failed leadership transfer (handoff) is recorded in that term.
+//! new slot. The leader's own node gets no new slot unless it is the only voter, or a failed
+//! leadership transfer (handoff) is recorded in that term.
 //!
 //! A drain permit, the host's committed request to take its node out of rotation, is accepted only
 //! in the term of its grant. Otherwise the node could have become the leader in between.
@@ -19,7 +18,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
     check_facts(trace, check_fact)
 }
 
-/// Checks one journal fact (an audit log event) against the state before it.
+/// Checks one journal fact against the state before it.
 pub fn check_fact(before: &JournalState, term: u64, fact: &Fact) -> Result<(), String> {
     match fact {
         Fact::Granted {

@@ -1,6 +1,5 @@
-//! Checks invariant I11 on a trace (the recorded events of a test run): once faults stop, every
-//! plan ends or pauses for an operator within the trace's deadline, and no node with a healthy
-//! database stays drained (out of client rotation).
+//! Checks invariant I11 on a trace: once faults stop, every plan ends or pauses for an operator
+//! within the trace's deadline, and no node with a healthy database stays drained.
 
 use crate::trace::Trace;
 

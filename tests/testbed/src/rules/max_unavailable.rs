@@ -1,9 +1,9 @@
-//! Checks invariant I2 on a trace (the recorded events of a test run): update plans never have more
-//! than `max_unavailable` serving nodes down at the same instant.
+//! Checks invariant I2 on a trace: update plans never have more than `max_unavailable` serving
+//! nodes down at the same instant.
 //!
 //! Downtime is measured from the process exits and health probes that the observer recorded. The
-//! journal (the cluster's audit log) is used only to attribute a stop to a plan. A plan stops a
-//! database only after a restart permit, the host's committed request to restart it.
+//! journal is used only to attribute a stop to a plan. A plan stops a database only after a restart
+//! permit, the host's committed request to restart it.
 
 use aegis_updates_core::fleet::intent::PermitKind;
 use aegis_updates_core::journal::fact::Fact;

@@ -1,5 +1,4 @@
-//! Checks invariant I1 on a trace (the recorded events of a test run): enough databases stay
-//! available.
+//! Checks invariant I1 on a trace: enough databases stay available.
 //!
 //! A grant is the leader's decision to update or roll back a node. The health samples recorded in
 //! it (`evidence`) must show at least `min_available` other healthy databases. A node's first grant
@@ -18,7 +17,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
     check_facts(trace, check_fact)
 }
 
-/// Checks one journal fact (an audit log event) against the state before it.
+/// Checks one journal fact against the state before it.
 pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), String> {
     let Fact::Granted {
         node,

@@ -7,9 +7,8 @@
 //! deliberately corrupted trace makes it fail.
 //!
 //! Some modules also export checks that need no trace, and `plan_outcome` and `state_digest` have
-//! only those. `check_fact` evaluates one journal fact (an event in the cluster's audit log)
-//! against the `JournalState` before it. The simulation and the chaos tests call
-//! these too, so all suites share one implementation.
+//! only those. `check_fact` evaluates one journal fact against the `JournalState` before it. The
+//! simulation and the chaos tests call these too, so all suites share one implementation.
 
 pub mod journal_state;
 

@@ -1,6 +1,6 @@
-//! Checks invariant I3 on a trace (the recorded events of a test run): no update is granted while
-//! another node is unhealthy or its health is unknown. A grant is the leader's decision to update a
-//! node, and records the health samples that it is based on (`evidence`).
+//! Checks invariant I3 on a trace: no update is granted while another node is unhealthy or its
+//! health is unknown. A grant is the leader's decision to update a node, and records the health
+//! samples that it is based on (`evidence`).
 //!
 //! Nodes that are already being updated (they hold a slot) and skipped nodes are exempt. Unhealthy
 //! nodes of the same plan do not block each other. An operator can also override this safety check,
@@ -16,7 +16,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
     check_facts(trace, check_fact)
 }
 
-/// Checks one journal fact (an audit log event) against the state before it.
+/// Checks one journal fact against the state before it.
 pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), String> {
     let Fact::Granted {
         plan,

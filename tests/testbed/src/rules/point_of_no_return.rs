@@ -1,6 +1,6 @@
-//! Checks invariant I21 on a trace (the recorded events of a test run): a rollback is possible
-//! until the plan's point of no return. After it, a rollback request is rejected before it starts,
-//! and no rollback happens automatically.
+//! Checks invariant I21 on a trace: a rollback is possible until the plan's point of no return.
+//! After it, a rollback request is rejected before it starts, and no rollback happens
+//! automatically.
 //!
 //! A plan that is marked irreversible passes that point when it may first restart a database, which
 //! the journal records as `Fact::NoReturn`. `Fact::Granted` is the leader's decision to update or

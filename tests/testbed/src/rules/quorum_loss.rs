@@ -1,9 +1,8 @@
-//! Checks invariant I22 on a trace (the recorded events of a test run): plans handle leader changes
-//! and quorum loss correctly.
+//! Checks invariant I22 on a trace: plans handle leader changes and quorum loss correctly.
 //!
-//! No permit (a short lease to drain, restart or start a database) is accepted while injected
-//! faults leave no quorum. An outage within the grace period is not recorded as a quorum loss. A
-//! leader change alone never makes a working release fail on a node.
+//! No permit is accepted while injected faults leave no quorum. An outage within the grace period
+//! is not recorded as a quorum loss. A leader change alone never makes a working release fail on a
+//! node.
 //!
 //! Outages are measured by the sampler, which polls the API and records when no member responds.
 

@@ -1,6 +1,6 @@
-//! Checks invariant I17 on a trace (the recorded events of a test run): the leader grants no node
-//! an update to a quarantined version, unless the quarantine has been lifted. A quarantine bans a
-//! version from being installed, for example because the release was revoked.
+//! Checks invariant I17 on a trace: the leader grants no node an update to a quarantined version,
+//! unless the quarantine has been lifted. A quarantine bans a version from being installed, for
+//! example because the release was revoked.
 //!
 //! I17 also requires that release metadata versions and cache epochs never decrease. That part
 //! needs the cluster state and is checked in the simulation.
@@ -15,7 +15,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
     check_facts(trace, check_fact)
 }
 
-/// Checks one journal fact (an audit log event) against the state before it.
+/// Checks one journal fact against the state before it.
 pub fn check_fact(before: &JournalState, _: u64, fact: &Fact) -> Result<(), String> {
     let Fact::Granted {
         plan, node, goal, ..

@@ -3,9 +3,8 @@
 //! from the leader. An action, also called an effect, is one operation on the host, such as a
 //! restart.
 //!
-//! In a trace (the recorded events of a test run), no two processes may use one data directory at
-//! the same time. No journal fact (audit log event) may carry an older generation than an earlier
-//! fact about the same node.
+//! In a trace, no two processes may use one data directory at the same time. No journal fact may
+//! carry an older generation than an earlier fact about the same node.
 
 use std::collections::BTreeMap;
 

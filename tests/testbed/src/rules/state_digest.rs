@@ -1,6 +1,6 @@
 //! Checks invariant I14: members that have applied the Raft log up to the same index have the same
-//! state digest (a hash of the replicated state). Tests that restart a daemon check separately that
-//! a Raft snapshot preserves the digest.
+//! state digest. Tests that restart a daemon check separately that a Raft snapshot preserves the
+//! digest.
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;

@@ -1,6 +1,6 @@
-//! Checks invariant I5 on a trace (the recorded events of a test run): every database process runs
-//! the initial binary, one that a plan has staged (downloaded and verified) on that node, or one
-//! saved there for rollback. Binaries are identified by hashing `/proc/PID/exe`, not by their path.
+//! Checks invariant I5 on a trace: every database process runs the initial binary, one that a plan
+//! has staged on that node, or one saved there for rollback. Binaries are identified by hashing
+//! `/proc/PID/exe`, not by their path.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;

@@ -1,6 +1,5 @@
-//! Checks invariant I19 on a trace (the recorded events of a test run): the write fence is
-//! respected. While a state snapshot is taken, the fence blocks changes to operator-managed state,
-//! and the API rejects them with HTTP 423.
+//! Checks invariant I19 on a trace: the write fence is respected. While a state snapshot is taken,
+//! the fence blocks changes to operator-managed state, and the API rejects them with HTTP 423.
 //!
 //! No fenced write takes effect while the fence is up, and every acknowledged write does take
 //! effect. The fence is lifted in time, and is never raised while a node is being updated (holds a

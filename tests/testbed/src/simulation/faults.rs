@@ -217,8 +217,8 @@ impl World {
         member.set_clock(now, offset_ms);
     }
 
-    /// Kills a daemon until `until_ms`. Its running effect (an operation on the host) may survive
-    /// as an orphan process. The next daemon cannot act until that has finished.
+    /// Kills a daemon until `until_ms`. Its running effect may survive as an orphan process. The
+    /// next daemon cannot act until that has finished.
     pub fn crash_daemon(&mut self, id: MemberId, until_ms: u64) {
         if !self.member(id).has_power() || matches!(self.member(id).daemon, Daemon::Down { .. }) {
             return;
@@ -416,7 +416,7 @@ impl World {
         member.booted_ms = now;
         member.crash_restarts = 0;
         // At boot the supervisor needs no permission from the leader. It starts the installed
-        // binary if the host's ledger (its durable progress record) allows that binary.
+        // binary if the host's ledger allows that binary.
         let startable = member.agent.disk.startable_binaries();
         let allowed = startable.contains(&member.host.model.installed);
         member.host.model.supervised = allowed;

@@ -70,8 +70,8 @@ impl Step<'_> {
         }
     }
 
-    /// If the entry is an accepted grant (the decision to disrupt a node) for a forward update,
-    /// returns it with the plan's previous state.
+    /// If the entry is an accepted grant for a forward update, returns it with the plan's previous
+    /// state.
     pub fn forward_grant(&self) -> Option<(&Grant, &Plan)> {
         let (Command::Grant(grant), Ok(_)) = (self.command, self.result) else {
             return None;
@@ -93,8 +93,8 @@ pub struct Times {
     pub rollback_targets: BTreeMap<(PlanId, NodeName), Digest>,
     /// When the newest proposed entry was appended.
     pub appended_ms: u64,
-    /// The slowest recent tick (the leader's periodic entry), from its append until its leader saw
-    /// it committed: (duration, end time).
+    /// The slowest recent tick, from its append until its leader saw it committed: (duration, end
+    /// time).
     pub tick: (u64, u64),
     /// The longest recently ended period without a quorum.
     pub gap_ms: u64,
@@ -153,7 +153,7 @@ pub struct Oracle {
     pub left_out: BTreeSet<NodeName>,
     /// What operators requested, tracked from accepted commands independently of the state.
     pub history: CommandHistory,
-    /// The last sample of each of the two tracked scopes (groups of nodes).
+    /// The last sample of each of the two tracked scopes.
     scope_statuses: [Option<(BTreeSet<NodeName>, ScopeSample)>; 2],
 }
 

@@ -1,6 +1,5 @@
-//! Counts the situations (named events of interest) that a simulation seed reaches, and lists those
-//! that a long run must reach. An invariant check proves nothing unless the situation that it
-//! covers occurs.
+//! Counts the situations that a simulation seed reaches, and lists those that a long run must
+//! reach. An invariant check proves nothing unless the situation that it covers occurs.
 
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::journal::record::Record;
@@ -59,8 +58,8 @@ impl Coverage {
         self.situation_seeds.insert(name, 1);
     }
 
-    /// Records the safety checks that block a plan. The check for a free slot (a node's right to be
-    /// down) counts only while several plans are active.
+    /// Records the safety checks that block a plan. The check for a free slot counts only while
+    /// several plans are active.
     pub fn record_blocked_gates<'a>(
         &mut self,
         codes: impl Iterator<Item = &'a str>,

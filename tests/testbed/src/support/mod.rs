@@ -1,5 +1,5 @@
-//! Helpers that the integration tests share: polling, ports, HTTP requests, reference nodes (the
-//! stand-in database) and their releases, a faulty download server, a browser and `strace`.
+//! Helpers that the integration tests share: polling, ports, HTTP requests, reference nodes and
+//! their releases, a faulty download server, a browser and `strace`.
 //!
 //! Nothing here depends on the product's code. Helpers for a particular component belong with its
 //! tests.

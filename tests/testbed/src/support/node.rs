@@ -1,5 +1,5 @@
-//! Runs reference nodes (the stand-in database) as child processes of a test, with helpers to query
-//! and signal them. The processes are killed on drop.
+//! Runs reference nodes as child processes of a test, with helpers to query and signal them. The
+//! processes are killed on drop.
 
 use std::fs::{self, File, OpenOptions};
 use std::path::{Path, PathBuf};

@@ -1,5 +1,4 @@
-//! Creates releases of the reference node (the stand-in database) with `reference-node mint`, which
-//! takes milliseconds.
+//! Creates releases of the reference node with `reference-node mint`, which takes milliseconds.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,7 +1,6 @@
 //! Tests the testbed's load balancer with three stand-in databases and fake daemons. The balancer
-//! must route to a database (keep it in rotation) according to its daemon's `/ready`, close
-//! connections to drained backends and hide no failures. Also tests that `read_back` detects lost
-//! writes.
+//! must route to a database according to its daemon's `/ready`, close connections to drained
+//! backends and hide no failures. Also tests that `read_back` detects lost writes.
 
 use aegis_updates_testbed::read_back::read_back;
 use aegis_updates_testbed::support::http;

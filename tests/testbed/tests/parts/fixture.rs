@@ -1,6 +1,5 @@
-//! The fixture for the tests of the testbed itself: three reference nodes (the stand-in database),
-//! fake readiness endpoints in place of their daemons, and constructors for the testbed's
-//! components.
+//! The fixture for the tests of the testbed itself: three reference nodes, fake readiness endpoints
+//! in place of their daemons, and constructors for the testbed's components.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

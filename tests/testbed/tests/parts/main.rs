@@ -1,6 +1,6 @@
 //! Tests of the testbed's own load balancer, load generator, process observer and report. They run
-//! reference nodes (the stand-in database) but no daemons: the tests perform updates themselves,
-//! correctly and incorrectly, with signals and fake readiness endpoints. Only `demo` runs daemons.
+//! reference nodes but no daemons: the tests perform updates themselves, correctly and incorrectly,
+//! with signals and fake readiness endpoints. Only `demo` runs daemons.
 
 mod fixture;
 

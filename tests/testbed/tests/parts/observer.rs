@@ -1,6 +1,6 @@
 //! Tests the testbed's observer, which polls the process list and each database's health endpoint.
 //! It must record process starts and exits, health, and the digest of the running binary. The tests
-//! run a reference node (the stand-in database) without a daemon.
+//! run a reference node without a daemon.
 
 use std::path::Path;
 

@@ -1,7 +1,6 @@
 //! Tests the testbed's report by performing a rolling update of three stand-in databases under
-//! client load, without daemons. One test drains each node (takes it out of the load balancer's
-//! rotation) before its restart, and expects no failed requests. The other does not, and expects
-//! the report to show the failures.
+//! client load, without daemons. One test drains each node before its restart, and expects no
+//! failed requests. The other does not, and expects the report to show the failures.
 
 use std::collections::BTreeSet;
 

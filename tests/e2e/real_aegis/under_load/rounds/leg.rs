@@ -3,7 +3,7 @@
 //! HAProxy, and may kill the leader's daemon.
 //!
 //! The outcome is checked twice. `rules::scenario` compares it with the expected result, and
-//! `rules::violations` checks the safety invariants on the trace (the recorded events of the leg).
+//! `rules::violations` checks the safety invariants on the trace.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! Checks a scenario (one plan run under client load) against its expectations. The `report` module
-//! prints the verdicts.
+//! Checks a scenario against its expectations. The `report` module prints the verdicts.
 //!
 //! An invariant must hold under any fault, so it accepts many outcomes. A scenario expects exactly
 //! one: this status, these nodes in this order, and this many starts of these binaries.

@@ -2,9 +2,9 @@
 //! required approvals. They must come from distinct keys and valid tokens, be for the plan's exact
 //! revision, and exclude the plan's author.
 //!
-//! If the plan touches a scope (a group of nodes) that names approvers, each of them except the
-//! author must approve, and no one else can. Replacing an administrator needs signatures from more
-//! than half of the approvers, not counting that administrator or tokens that they issued.
+//! If the plan touches a scope that names approvers, each of them except the author must approve,
+//! and no one else can. Replacing an administrator needs signatures from more than half of the
+//! approvers, not counting that administrator or tokens that they issued.
 
 use std::collections::BTreeSet;
 

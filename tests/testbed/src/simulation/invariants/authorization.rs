@@ -1,7 +1,6 @@
 //! Checks, on each log entry of the simulation, the parts of invariant I23 (authorization and
 //! secrecy) that the state machine enforces. A command from the wrong proposer is rejected, and a
-//! rejected command changes nothing. No secret appears in the state, the journal (the audit log) or
-//! a rejection.
+//! rejected command changes nothing. No secret appears in the state, the journal or a rejection.
 //!
 //! Route roles, logs and metrics are outside the layers that the simulation runs. The API and
 //! daemon tests cover them.

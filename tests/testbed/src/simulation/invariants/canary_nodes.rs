@@ -7,8 +7,7 @@ use aegis_updates_core::plans::progress::{Progress, Status};
 use super::command_history::CommandHistory;
 use crate::simulation::oracle::Step;
 
-/// Checks that a grant (the leader's decision to disrupt a node) does not go beyond the canary
-/// nodes too early.
+/// Checks that a grant does not go beyond the canary nodes too early.
 pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
     let Some((grant, plan)) = step.forward_grant() else {
         return Ok(());

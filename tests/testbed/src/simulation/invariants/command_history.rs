@@ -1,8 +1,7 @@
 //! The simulation's own record of the commands that the cluster accepted, mostly from operators.
 //!
 //! Invariant checks that use this record do not depend on what the state machine remembers, so they
-//! notice if it loses a hold (an operator's temporary block on all updates), an override or an
-//! approval.
+//! notice if it loses a hold, an override or an approval.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,15 +29,14 @@ pub struct CommandHistory {
     pub holds: BTreeMap<String, u64>,
     /// The gates (safety checks) that operators have overridden, by plan.
     pub overridden: BTreeSet<(PlanId, Gate)>,
-    /// Plans that have had a grant (the leader's decision to disrupt a node).
+    /// Plans that have had a grant.
     pub granted: BTreeSet<PlanId>,
     /// Plans that have allowed a host to restart its database, even if that node has since left the
     /// cluster.
     pub past_commit_point: BTreeSet<PlanId>,
     /// Plans whose point of no return the database has reported.
     pub reported_no_return: BTreeSet<PlanId>,
-    /// Plans whose canary nodes (those updated first, before an operator confirms the rest) have
-    /// all been updated at some point.
+    /// Plans whose canary nodes have all been updated at some point.
     pub canaries_updated: BTreeSet<PlanId>,
     /// Plans that an operator resumed after their canary nodes were updated.
     pub canaries_confirmed: BTreeSet<PlanId>,
@@ -147,8 +145,7 @@ impl CommandHistory {
     fn record_plan_command(&mut self, step: &Step<'_>, reply: &Reply, actor_id: &str) {
         let head = &step.after.head;
         let expiry_after = |ms: u64| {
-            // A drain expires by run time (the replicated clock for deadlines), or by wall time on
-            // a host that is cut off.
+            // A drain expires by run time, or by wall time on a host that is cut off.
             let (run_ms, wall_ms) = (head.clock.run_ms + ms, head.clock.wall_ms + ms);
             (DrainExpiry { run_ms, wall_ms }, head.applied)
         };

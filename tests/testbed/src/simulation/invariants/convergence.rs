@@ -1,9 +1,9 @@
 //! Checks invariant I11 in the simulation: once faults stop, every plan ends or waits for an
-//! operator within its deadlines, and no healthy node stays drained (out of client rotation). A
-//! rollback must not reach its deadline while all hosts are available.
+//! operator within its deadlines, and no healthy node stays drained. A rollback must not reach its
+//! deadline while all hosts are available.
 //!
-//! The rollback of an unhealthy node must also never wait for a slot (a node's right to be down).
-//! `Gate::Slot` is the safety check that makes other nodes wait for one.
+//! The rollback of an unhealthy node must also never wait for a slot. `Gate::Slot` is the safety
+//! check that makes other nodes wait for one.
 
 use aegis_updates_core::decision::wait_reasons::Wait;
 use aegis_updates_core::fleet::node::Node;

@@ -105,8 +105,8 @@ pub fn check_hosts(world: &mut World, ended: PlanId) {
     }
 }
 
-/// Returns whether the host's ledger (its durable progress record) shows an action that it took
-/// without a quorum and has not reported yet. The plan's status cannot reflect such an action.
+/// Returns whether the host's ledger shows an action that it took without a quorum and has not
+/// reported yet. The plan's status cannot reflect such an action.
 fn has_unreported_recovery(ledger: &Ledger) -> bool {
     let is_recovery_report = |observation: &Observation| {
         matches!(

@@ -1,5 +1,5 @@
-//! Checks in the simulation that a node gets no grant (the leader's decision to disrupt it) if its
-//! Raft member has been removed, or while a Raft membership change is in progress.
+//! Checks in the simulation that a node gets no grant if its Raft member has been removed, or while
+//! a Raft membership change is in progress.
 
 use aegis_updates_core::state_machine::commands::Command;
 

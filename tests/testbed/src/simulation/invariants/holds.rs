@@ -1,7 +1,6 @@
 //! Simulation checks on holds. A hold is an operator's temporary block on all updates.
 //!
-//! While a hold is active, only rollbacks get grants (the leader's decisions to disrupt a node). A
-//! hold ends when it expires or is released.
+//! While a hold is active, only rollbacks get grants. A hold ends when it expires or is released.
 
 use aegis_updates_core::state_machine::hold_gates;
 

@@ -2,7 +2,7 @@
 //!
 //! A host must:
 //!
-//! - swap the binary before its permit (a short lease from the leader) expires;
+//! - swap the binary before its permit expires;
 //! - confirm that a node is still unhealthy before it drains it for that reason;
 //! - return a node to rotation promptly when a time-limited drain expires;
 //! - verify a download before using it (invariant I6);

@@ -1,9 +1,9 @@
 //! Applies the journal rules in `crate::rules`, which all test suites share, to each log entry of
 //! the simulation. Also checks that grants, permits and freed slots are journaled.
 //!
-//! A rule evaluates one fact (an audit event in the journal) against the `JournalState` before it.
-//! Other suites reconstruct that from the journal. Here it is built from the state machine's own
-//! state, so a missing fact cannot hide a violation.
+//! A rule evaluates one fact against the `JournalState` before it. Other suites reconstruct that
+//! from the journal. Here it is built from the state machine's own state, so a missing fact cannot
+//! hide a violation.
 //!
 //! A grant is the leader's decision to disrupt a node, a slot is the node's right to be down, and a
 //! permit is a short lease for one disruptive step.

@@ -2,9 +2,9 @@
 //! defines the numbered invariants (I1 to I23).
 //!
 //! These checks need what only the simulation can see: the cluster state before and after each log
-//! entry, and the true state of each model host. The oracle (the simulation's observer) calls
-//! `check` for every applied entry. The model leader and hosts call the other checks at the moment
-//! they act. A check returns `Err` with a description of the violation.
+//! entry, and the true state of each model host. The oracle calls `check` for every applied entry.
+//! The model leader and hosts call the other checks at the moment they act. A check returns `Err`
+//! with a description of the violation.
 //!
 //! Rules that need only the journal are shared with the other test suites. They are defined in
 //! `crate::rules`, and `journal_rules` calls them.

@@ -1,6 +1,5 @@
-//! Checks invariant I22: no permit (a host's lease to disrupt its database) is accepted without a
-//! quorum. A leader change, a clock jump or an outage within the grace period causes no rollback,
-//! failure or repeated step.
+//! Checks invariant I22: no permit is accepted without a quorum. A leader change, a clock jump or
+//! an outage within the grace period causes no rollback, failure or repeated step.
 //!
 //! The cluster measures time with two replicated clocks. Run time (`run_ms`) drives deadlines and
 //! barely advances without a quorum. Wall time follows the clocks of a majority of the voters.

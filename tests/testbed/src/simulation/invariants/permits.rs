@@ -1,10 +1,10 @@
 //! Simulation checks on permits, the short leases that a host needs before it drains, restarts or
 //! starts its database.
 //!
-//! The leader gives each node an intent (an instruction with a goal), numbered by a generation. A
-//! permit is valid only for the newest attempt of the node's newest generation, and only while the
-//! plan still requires the disruption. This is checked when a permit is accepted and again when a
-//! host uses it. A revert, which abandons a node's update, is valid only before the restart permit.
+//! The leader gives each node an intent, numbered by a generation. A permit is valid only for the
+//! newest attempt of the node's newest generation, and only while the plan still requires the
+//! disruption. This is checked when a permit is accepted and again when a host uses it. A revert,
+//! which abandons a node's update, is valid only before the restart permit.
 
 use aegis_updates_core::base::ids::{Generation, NodeName};
 use aegis_updates_core::fleet::intent::{Goal, Permit, PermitKind};

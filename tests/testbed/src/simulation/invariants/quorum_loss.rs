@@ -105,7 +105,7 @@ pub fn check(step: &Step<'_>) -> Result<(), String> {
             return Err(format!("quorum was lost, but {plan} did not react"));
         }
     }
-    // A tick (the leader's periodic entry) after the notice period must start the rollback.
+    // A tick after the notice period must start the rollback.
     let run_ms = step.after.head.clock.run_ms;
     let notice_expired = step.after.active_plans().find(|plan| {
         let notice_expired = plan

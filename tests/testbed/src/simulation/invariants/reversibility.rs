@@ -50,9 +50,8 @@ pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
     }
 }
 
-/// Checks that a plan with `--snapshot` gets no grant (the leader's decision to disrupt a node)
-/// until its state snapshot and database backups are complete, unless an operator overrode that
-/// check.
+/// Checks that a plan with `--snapshot` gets no grant until its state snapshot and database backups
+/// are complete, unless an operator overrode that check.
 fn check_backups_complete(state: &State, grant: &Grant) -> Result<(), String> {
     let Some(plan) = state
         .plans
@@ -140,8 +139,7 @@ fn check_nothing_to_roll_back(
     })
 }
 
-/// Checks that a host has saved its rollback target (the binary that a rollback restores) when it
-/// swaps the binary.
+/// Checks that a host has saved its rollback target when it swaps the binary.
 pub fn check_rollback_target_saved(
     backups: &BTreeSet<Digest>,
     target: Digest,

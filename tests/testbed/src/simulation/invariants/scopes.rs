@@ -1,4 +1,4 @@
-//! Checks in the simulation that the status of a scope (a group of nodes) follows the diagrams in
+//! Checks in the simulation that the status of a scope follows the diagrams in
 //! `docs/internals/state-machines.md`.
 //!
 //! The status is the product of a residency (which releases the nodes run) and a transition (the

@@ -3,9 +3,9 @@
 
 use aegis_updates_core::base::quorum_math::majority;
 
-/// Checks the voters when the leader proposes a grant (the decision to disrupt a node). `reachable`
-/// counts the voters that recently responded, excluding the node to update and all nodes already
-/// being updated. Clusters with fewer than three voters are exempt.
+/// Checks the voters when the leader proposes a grant. `reachable` counts the voters that recently
+/// responded, excluding the node to update and all nodes already being updated. Clusters with fewer
+/// than three voters are exempt.
 pub fn check(reachable: usize, configured: usize) -> Result<(), String> {
     let needed = majority(configured);
     if configured < 3 || reachable >= needed {

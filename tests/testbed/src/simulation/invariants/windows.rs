@@ -1,6 +1,6 @@
-//! Checks maintenance windows. A node gets a grant (the leader's decision to update it) only inside
-//! its plan's window, and only if its update can finish before the window ends. A plan that fits
-//! into one window does not start if too little of the current window is left.
+//! Checks maintenance windows. A node gets a grant only inside its plan's window, and only if its
+//! update can finish before the window ends. A plan that fits into one window does not start if too
+//! little of the current window is left.
 
 use aegis_updates_core::plans::gates::Gate;
 use aegis_updates_core::plans::progress::Status;
@@ -30,8 +30,8 @@ pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
             grant.node
         ));
     }
-    // Estimate the time needed. The first grant needs time for all staged nodes (those that have
-    // downloaded the release), unless they cannot fit into one window anyway.
+    // Estimate the time needed. The first grant needs time for all staged nodes, unless they cannot
+    // fit into one window anyway.
     let deadlines = &plan.strategy.deadlines;
     let per_node_ms =
         RESTART_MS + deadlines.drain_grace.0 + deadlines.ready_settle.0 + deadlines.soak.0;

@@ -4,9 +4,8 @@
 //!
 //! The ledger is the agent's durable record of its progress. An intent is the leader's instruction
 //! to a node, numbered by a generation. A permit is a short lease from the leader to drain, restart
-//! or start. Effects (operations on the host) are modelled in `effects`. They run under the
-//! executor's lock, so only one runs at a time. `World::truth` records what really happened, for
-//! the invariant checks.
+//! or start. Effects are modelled in `effects`. They run under the executor's lock, so only one
+//! runs at a time. `World::truth` records what really happened, for the invariant checks.
 
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::digest::Digest;
@@ -174,8 +173,8 @@ impl World {
             .as_ref()
             .filter(|it| it.statements == Watch::of(plan, member.state.head.version))
             .filter(|it| it.spread == spread.unwrap_or_default());
-        // Always resend for a hard fork (all nodes switch together), which depends on other nodes,
-        // and for a timed drain, which depends on the time.
+        // Always resend for a hard fork, which depends on other nodes, and for a timed drain, which
+        // depends on the time.
         let is_self_contained =
             plan.is_none_or(|plan| !plan.strategy.hard_fork && plan.drain_expiry.is_none());
         let contact = member.agent.contact_ms.max(member.booted_ms);

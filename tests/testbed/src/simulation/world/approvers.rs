@@ -1,7 +1,6 @@
 //! Models the users with signing keys in the simulated cluster (`World`). They approve plans inside
-//! and outside their scopes (named groups of nodes), rotate tokens, and replace an administrator
-//! who resists. Some of their commands are deliberately invalid, so that the invariant checks see
-//! them rejected.
+//! and outside their scopes, rotate tokens, and replace an administrator who resists. Some of their
+//! commands are deliberately invalid, so that the invariant checks see them rejected.
 
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::access::token::Permission;

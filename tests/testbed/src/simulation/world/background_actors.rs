@@ -1,6 +1,6 @@
 //! Models background activity in the simulated cluster (`World`): a release publisher, an approver,
-//! a second team, cache invalidations, pruning of the journal (the audit log), and state snapshots
-//! (signed digests of the cluster state) with their database backups.
+//! a second team, cache invalidations, pruning of the journal, and state snapshots with their
+//! database backups.
 //!
 //! These actors seed their own generators from the current time. They therefore do not affect a
 //! seed's other random draws until one of them acts.
@@ -73,7 +73,7 @@ impl World {
             (_, _, _) if random.percent(3) => self.prune_journal(),
             (_, _, _) if random.percent(3) => self.propose_snapshot(),
             // An operator may advance the identity epoch, a cluster-wide counter, during a hard
-            // fork (an update to a release that cannot run beside the old one).
+            // fork.
             (_, _, _) if self.config.strategy.hard_fork && random.percent(10) => {
                 let from = self.oracle.state.head.identity_epoch;
                 self.submit("advance the epoch", AdvanceEpoch { from }.into());

@@ -3,8 +3,7 @@
 //!
 //! Invariant I20 requires that no member serves an invalidated value. Each value carries a cache
 //! epoch, and an invalidation sets the minimum epoch that may be served. The barrier delays a
-//! restart permit (a host's lease to restart its database) until the other members have applied the
-//! latest invalidation.
+//! restart permit until the other members have applied the latest invalidation.
 
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::base::limits::HEALTH_AGE_MAX;

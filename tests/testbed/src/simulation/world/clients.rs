@@ -115,8 +115,7 @@ impl World {
         is_expired && agent.machine.is_some() && member.applied as u64 >= *entry_index
     }
 
-    /// Checks that the old and the new release never serve at the same time during a hard fork (an
-    /// update to a release that cannot run beside the old one).
+    /// Checks that the old and the new release never serve at the same time during a hard fork.
     ///
     /// Rollbacks are exempt. In a rollback, nodes wait for each other only briefly, because clients
     /// have no other node to use.

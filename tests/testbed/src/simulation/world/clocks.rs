@@ -1,6 +1,6 @@
 //! Models the wall clocks of the simulated cluster's members, and the cluster wall time that a
-//! leader derives from them. Also computes the true upper bound on that time, which the oracle (the
-//! simulation's invariant checker) enforces.
+//! leader derives from them. Also computes the true upper bound on that time, which the oracle
+//! enforces.
 
 use std::cmp::Reverse;
 

@@ -1,8 +1,7 @@
 //! Models the colleagues: optional actors that issue commands to the simulated cluster (`World`)
-//! alongside the simulated operator. Those in this file place holds (which block all updates for a
-//! time), label nodes, override safety checks (gates), preview plans and abort state snapshots. The
-//! others are in `approvers`, `caches` and `intruder`. Each seed has only some of them, so that
-//! most plans still finish.
+//! alongside the simulated operator. Those in this file place holds, label nodes, override safety
+//! checks (gates), preview plans and abort state snapshots. The others are in `approvers`, `caches`
+//! and `intruder`. Each seed has only some of them, so that most plans still finish.
 
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::base::ids::{NodeName, PlanId, SnapshotId};
@@ -39,8 +38,8 @@ impl World {
         }
     }
 
-    /// Releases holds, overrides maintenance windows and drops scopes (node groups with their own
-    /// approvers) once random faults have ended, so that plans can finish.
+    /// Releases holds, overrides maintenance windows and drops scopes once random faults have
+    /// ended, so that plans can finish.
     ///
     /// The run cannot wait for tomorrow's window, and no approver acts any more. A hold may also
     /// never expire: after clocks were years ahead, the replicated wall time stands still.

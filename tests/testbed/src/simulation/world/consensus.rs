@@ -166,9 +166,8 @@ impl World {
         self.now < self.member(member).lags_until_ms
     }
 
-    /// Applies all outstanding committed entries to a member's state and notifies its agent (the
-    /// loop that manages the local database). If a state snapshot has begun, the member also backs
-    /// up its database and approves the snapshot.
+    /// Applies all outstanding committed entries to a member's state and notifies its agent. If a
+    /// state snapshot has begun, the member also backs up its database and approves the snapshot.
     fn deliver(&mut self, id: MemberId) {
         let length = self.log.len();
         self.log.mark_stored(id, length);

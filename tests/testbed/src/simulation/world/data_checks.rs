@@ -2,8 +2,8 @@
 //! `data`. `recovery` runs the real checks.
 //!
 //! The invariant has two parts. A database is stopped only while the writes replicated to it are
-//! being stored for replay. Its node receives client traffic again (returns to rotation) only after
-//! its data is compared and those writes are replayed.
+//! being stored for replay. Its node receives client traffic again only after its data is compared
+//! and those writes are replayed.
 
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::host_machine::{

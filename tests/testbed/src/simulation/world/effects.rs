@@ -1,16 +1,14 @@
-//! Simulates the effects (operations such as download, swap and stop) that a daemon's agent runs on
-//! its host. It adds durations, faults and data to `HostModel`. It also checks the related
-//! invariants, which `docs/internals/invariants.md` lists by number or name. `self.truth` records
-//! what really happened, and any violations.
+//! Simulates the effects that a daemon's agent runs on its host. It adds durations, faults and data
+//! to `HostModel`. It also checks the related invariants, which `docs/internals/invariants.md`
+//! lists by number or name. `self.truth` records what really happened, and any violations.
 //!
 //! An effect is started, applied and finished in three separate events. A daemon crash can
 //! therefore come before it is applied, come after it, or leave it running as an orphan.
 //! `incarnation` counts the daemon's starts, and identifies the one that began the effect.
 //!
-//! `agent.disk` is the host's durable record of its progress. It holds the intent (the leader's
-//! current instruction) and that intent's number, the generation. Its `recovery` field is set while
-//! the host acts without a quorum. A permit is a short lease from the leader for one disruptive
-//! step.
+//! `agent.disk` is the host's durable record of its progress. It holds the intent and that intent's
+//! number, the generation. Its `recovery` field is set while the host acts without a quorum. A
+//! permit is a short lease from the leader for one disruptive step.
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;

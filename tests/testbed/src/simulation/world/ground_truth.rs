@@ -1,7 +1,6 @@
 //! Records what actually happened on each simulated host: when its database served, what stopped it
-//! and which effects (operations on the host) ran. The code under test cannot see this. It supports
-//! the invariants that cannot be checked from the Raft log, which are numbered as in
-//! `docs/internals/invariants.md`.
+//! and which effects ran. The code under test cannot see this. It supports the invariants that
+//! cannot be checked from the Raft log, which are numbered as in `docs/internals/invariants.md`.
 //!
 //! A generation is the per-node counter that identifies one instruction from the leader. The soak
 //! is the period in which an updated node is observed before it counts as done. A database is in
@@ -46,7 +45,7 @@ pub struct HostHistory {
     pub last_check: Option<(Generation, CheckOutcome)>,
     /// The generation in which a hook failed, if every probe since then was healthy.
     pub hook_failed: Option<Generation>,
-    /// When the host last requested a restart permit (the leader's lease to restart the database).
+    /// When the host last requested a restart permit.
     pub restart_requested_ms: u64,
     /// When the host last returned to rotation.
     pub ready_ms: u64,
@@ -73,8 +72,7 @@ pub struct GroundTruth {
     pub hosts: BTreeMap<MemberId, HostHistory>,
     /// The largest set of hosts that plans had down at the same time.
     pub peak_down: Vec<MemberId>,
-    /// Violations that the oracle (the simulation's invariant checker) has not collected yet, as
-    /// (invariant, detail).
+    /// Violations that the oracle has not collected yet, as (invariant, detail).
     pub violations: Vec<(&'static str, String)>,
     /// When the voters last had a quorum.
     quorum_ms: u64,
@@ -225,8 +223,7 @@ impl GroundTruth {
             .map(|(id, _)| *id)
     }
 
-    /// Stops counting a host as down, because an operator released its slot (its right to be down)
-    /// or removed it.
+    /// Stops counting a host as down, because an operator released its slot or removed it.
     pub fn stop_counting_as_down(&mut self, id: MemberId) {
         self.host(id).down_by_plan = false;
     }

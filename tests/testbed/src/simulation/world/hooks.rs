@@ -1,10 +1,9 @@
 //! Simulates the commands that an operator configures on a host: the plan's hooks, which run before
-//! and after the restart, and the checks that run after the soak (the observation period that ends
-//! an update).
+//! and after the restart, and the checks that run after the soak.
 //!
 //! They fail at random during the fault phase, the first part of a simulation run. Each outcome is
-//! stored in `self.truth` with the generation (the number of the leader's current instruction), so
-//! that the invariant checks can compare it with what the host does next.
+//! stored in `self.truth` with the generation, so that the invariant checks can compare it with
+//! what the host does next.
 
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::fleet::intent::Goal;

@@ -1,7 +1,6 @@
 //! Simulates the leader's loop around the real `decide`, the function that chooses the next step of
 //! a rolling update. The loop builds the cluster view, proposes decisions and clock ticks,
-//! transfers leadership and carries out membership changes. It also evaluates requests for permits
-//! (a host's short leases to drain or restart).
+//! transfers leadership and carries out membership changes. It also evaluates requests for permits.
 //!
 //! Each decision is checked against the invariants in `docs/internals/invariants.md`. Violations go
 //! to `self.oracle`.
@@ -28,7 +27,7 @@ use crate::simulation::invariants::{convergence, quorum_loss, voter_majority};
 /// The leader stops waiting for a proposal after this long. If it still commits, the state shows
 /// it.
 const PROPOSAL_TIMEOUT_MS: u64 = 2_000;
-/// A handoff (a leadership transfer) counts as failed after this long.
+/// A handoff counts as failed after this long.
 const HANDOFF_TIMEOUT_MS: u64 = 2_000;
 
 impl World {
@@ -123,9 +122,8 @@ impl World {
         }
     }
 
-    /// Checks invariant I3 for a grant (the decision to disrupt a node). The voters that recently
-    /// responded to this leader must form a majority without the candidate and the nodes already
-    /// being updated.
+    /// Checks invariant I3 for a grant. The voters that recently responded to this leader must form
+    /// a majority without the candidate and the nodes already being updated.
     fn check_remaining_voters(&mut self, id: MemberId, candidate: &NodeName) {
         let state = &self.member(id).state;
         // A hard fork stops all databases together, while the daemons keep running.

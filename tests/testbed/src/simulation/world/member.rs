@@ -1,6 +1,6 @@
 //! Models one Raft member in the simulation: its daemon, its clocks, its copy of the cluster state,
 //! and what it tracks while it believes that it is the leader. Its machine is modelled in `host`,
-//! and its agent (the loop that manages the database) in `agent`.
+//! and its agent in `agent`.
 //!
 //! A sample is the health report that each host periodically sends to the leader. A tick is the
 //! leader's periodic log entry that advances the replicated clock.

@@ -74,8 +74,7 @@ pub enum Event {
     /// A host sends its periodic health sample to the leader.
     Sample(MemberId),
     HealthProbe(MemberId),
-    /// An effect (an operation on a host) makes its change. `incarnation` identifies the start of
-    /// the daemon that began it.
+    /// An effect makes its change. `incarnation` identifies the start of the daemon that began it.
     ApplyEffect {
         member: MemberId,
         effect_id: u64,

@@ -61,7 +61,7 @@ impl World {
             );
         }
         // No plan is active or pending. Sometimes restore the last update's database backups, roll
-        // back the last plan or lift a quarantine (a ban on a release).
+        // back the last plan or lift a quarantine.
         let plan_count = state.plans.len();
         let last_plan = state
             .plans
@@ -352,8 +352,8 @@ impl World {
         }
     }
 
-    /// Tries to release a random node's slot (its right to be down). The operator declares the host
-    /// off only if it is permanently lost.
+    /// Tries to release a random node's slot. The operator declares the host off only if it is
+    /// permanently lost.
     fn release_slots(&mut self) {
         let slot_holders: Vec<(NodeName, MemberId)> = self
             .oracle
