@@ -26,6 +26,7 @@ use aegis_updates_testbed::in_process::fixtures::{
     healthy_database, old_binary, secret_of, spec, submission,
 };
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
+use aegis_updates_testbed::variables::env_number;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -94,7 +95,7 @@ async fn nodes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "an hour: `cargo xtask measure crowd`"]
 async fn an_hour_with_a_thousand_nodes() {
-    let minutes = std::env::var("MINUTES").map_or(60, |minutes| minutes.parse().unwrap());
+    let minutes = env_number("MINUTES").unwrap_or(60) as u32;
     // Spread the duration evenly over all steps of the 1,000 nodes.
     let mut roll =
         SimulatedRoll::new(1_000, SECOND * 60 * minutes / 1_000 / STEPS.len() as u32).await;

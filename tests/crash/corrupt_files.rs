@@ -14,6 +14,7 @@ use aegis_updates_host::process::proc;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT};
+use aegis_updates_testbed::variables::env_number;
 use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
@@ -110,7 +111,7 @@ enum Startup {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a slow sweep: cargo xtask test --real"]
 async fn daemon_reports_or_repairs_corrupt_files() {
-    let flips: usize = std::env::var("FLIPS").map_or(1, |text| text.parse().unwrap());
+    let flips = env_number("FLIPS").unwrap_or(1) as usize;
     let mut tally = Tally::new("damaged-host");
     let cluster = control::cluster().await;
     let data_dir = host(&cluster, NODE).directory.join("updater");

@@ -16,6 +16,7 @@ use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli};
 use aegis_updates_testbed::support::prerequisites::require_root;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
+use aegis_updates_testbed::variables::env_number;
 use serde_json::json;
 use tokio::time::{Duration, timeout};
 
@@ -43,7 +44,7 @@ enum DiskFault {
 #[ignore = "members on disks without room: minutes, and loop devices; run on demand with RUNS=n"]
 async fn full_disk_stops_member_without_losing_writes() {
     require_loop_devices();
-    let runs: usize = std::env::var("RUNS").map_or(4, |text| text.parse().unwrap());
+    let runs = env_number("RUNS").unwrap_or(4) as usize;
     let mut tally = Tally::new("member-disk");
     for run in 0..runs {
         for kind in [DiskFault::FileSystemFull, DiskFault::DeviceFull] {

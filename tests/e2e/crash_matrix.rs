@@ -18,13 +18,13 @@ use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_for;
+use aegis_updates_testbed::variables::env_number;
 use aegis_updates_testbed::{scenarios, stage};
 use futures_util::future::join_all;
 use serde_json::json;
 use tokio::time::Instant;
 
 use crate::crash_matrix_cells::{Cell, Role, Victim, cells, default_cells};
-use crate::rounds::env_number;
 
 /// Maximum time from the kill to the end of the plan.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(60);

@@ -14,6 +14,7 @@ use aegis_updates_testbed::scenario_run::{CONNECTIONS, RATE_MIN_PER_S, RATE_PER_
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
+use aegis_updates_testbed::variables::env_number;
 use rustix::process::{Pid, Signal, kill_process};
 
 const KILL_COUNT: u32 = 20;
@@ -115,10 +116,7 @@ async fn traffic_continues_while_all_daemons_are_down() {
     for name in cluster.names() {
         cluster.host_mut(&name).unwrap().kill().await.unwrap();
     }
-    let downtime = std::env::var(DOWNTIME_VARIABLE).ok();
-    let downtime = downtime.map_or(DEFAULT_DOWNTIME, |text| {
-        Duration::from_secs(text.parse().unwrap())
-    });
+    let downtime = env_number(DOWNTIME_VARIABLE).map_or(DEFAULT_DOWNTIME, Duration::from_secs);
     let clock = cluster.tools.clock;
     let from_us = clock.now_us();
     let to_us = from_us + u64::try_from(downtime.as_micros()).unwrap();

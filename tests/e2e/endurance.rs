@@ -17,6 +17,7 @@ use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli, run_cli_ok};
 use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::timings::Timings;
+use aegis_updates_testbed::variables::env_number;
 use aegis_updates_testbed::{scenarios, stage};
 use rocksdb::{DB, IteratorMode, Options};
 use serde_json::json;
@@ -194,8 +195,7 @@ async fn disk_and_memory_stay_flat_over_many_rolls() {
         let published = cluster.publish(&Recipe::healthy(version), version).await;
         releases.push(published.unwrap());
     }
-    let requested = std::env::var("ROLLS").ok();
-    let rolls = requested.map_or(ROLLS, |rolls| rolls.parse().unwrap());
+    let rolls = env_number("ROLLS").map_or(ROLLS, |rolls| rolls as usize);
     let mut samples = Vec::new();
     for roll in 1..=rolls {
         let new = match roll % NEW_EVERY {

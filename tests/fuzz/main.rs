@@ -13,11 +13,3 @@ mod runner;
 mod schema;
 mod structured;
 mod targets;
-
-/// Reads a number from an environment variable, with a default.
-fn env_number(variable: &str, default: u64) -> u64 {
-    std::env::var(variable)
-        .ok()
-        .and_then(|text| text.parse().ok())
-        .unwrap_or(default)
-}

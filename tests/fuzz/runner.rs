@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use aegis_updates_testbed::simulation::random::Random;
 use aegis_updates_testbed::support::own_process::passed_in_own_process;
+use aegis_updates_testbed::variables::env_number;
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::Value;
 
-use crate::env_number;
 use crate::mutate::{self, MutationCounts};
 use crate::structured::ValuePool;
 
@@ -89,8 +89,11 @@ impl Target<'_> {
         }
         // Check mutated inputs until both the input count and the minimum duration are reached.
         let pool = self.build_value_pool();
-        let (from, input_count) = (env_number("FROM", 0), env_number("SEEDS", self.inputs));
-        let hours = env_number("HOURS", 0);
+        let (from, input_count) = (
+            env_number("FROM").unwrap_or(0),
+            env_number("SEEDS").unwrap_or(self.inputs),
+        );
+        let hours = env_number("HOURS").unwrap_or(0);
         let min_duration = Duration::from_secs(hours * 3_600);
         let mut input_number = from;
         while (input_number - from < input_count || started.elapsed() < min_duration)

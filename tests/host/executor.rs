@@ -32,6 +32,7 @@ use aegis_updates_host::system::boot_clock;
 use aegis_updates_host::trust::Keyring;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::own_process::passed_in_own_process;
+use aegis_updates_testbed::variables::env_number;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
@@ -176,7 +177,7 @@ async fn swap_does_not_read_the_binary() {
     if passed_in_own_process() {
         return;
     }
-    let bytes = std::env::var("BYTES").map_or(16 << 20, |text| text.parse().unwrap());
+    let bytes = env_number("BYTES").unwrap_or(16 << 20);
     let host = ExecutorFixture::new();
     let file = host.paths.artifacts.join("large");
     File::create(&file).unwrap().set_len(bytes).unwrap();

@@ -26,6 +26,7 @@ use aegis_updates_host::trust::Keyring;
 use aegis_updates_testbed::simulation::random::Random;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::release::{Recipe, Release};
+use aegis_updates_testbed::variables::env_number;
 
 use self::Step::*;
 use self::Version::{New, Old};
@@ -130,7 +131,7 @@ async fn revert_across_daemon_restarts() {
 /// `CONTRACT_SEEDS` sets the number of sequences.
 #[tokio::test]
 async fn generated_sequences() {
-    let seeds = std::env::var("CONTRACT_SEEDS").map_or(3, |text| text.parse().unwrap());
+    let seeds = env_number("CONTRACT_SEEDS").unwrap_or(3);
     for seed in 0..seeds {
         let mut random = Random::new(seed);
         let steps = std::iter::repeat_with(|| random_step(&mut random)).take(25);

@@ -33,9 +33,10 @@ mod stored_text;
 
 use aegis_updates_testbed::simulation::config::WorldConfig;
 use aegis_updates_testbed::simulation::coverage::Coverage;
+use aegis_updates_testbed::simulation::invariants;
 use aegis_updates_testbed::simulation::random::Random;
 use aegis_updates_testbed::simulation::world::World;
-use aegis_updates_testbed::simulation::{env_number, invariants};
+use aegis_updates_testbed::variables::env_number;
 
 /// Default number of seeds, for an unoptimized build. `cargo xtask simulate` and `cargo xtask test
 /// --real` raise it through `SEEDS_USUAL`.
@@ -142,15 +143,18 @@ fn recovery_with_settings() {
 )]
 fn run_seeds(simulate: Simulate, flags: &str) -> Coverage {
     let started = std::time::Instant::now();
-    let default_count = env_number("SEEDS_USUAL", SEEDS_DEFAULT);
-    let (from, count) = (env_number("FROM", 1), env_number("SEEDS", default_count));
+    let default_count = env_number("SEEDS_USUAL").unwrap_or(SEEDS_DEFAULT);
+    let (from, count) = (
+        env_number("FROM").unwrap_or(1),
+        env_number("SEEDS").unwrap_or(default_count),
+    );
     let (coverage, failed) = run_all(simulate, from, count);
     println!("{coverage}");
     println!(
         "{}",
         coverage.summary_line(failed.len(), started.elapsed().as_secs())
     );
-    let max_reports = env_number("FAILURES", 3) as usize;
+    let max_reports = env_number("FAILURES").unwrap_or(3) as usize;
     let reports: Vec<String> = failed
         .iter()
         .take(max_reports)

@@ -21,10 +21,10 @@ use aegis_updates_core::state_machine::commands::{
 };
 use aegis_updates_testbed::simulation::config::add_release;
 use aegis_updates_testbed::simulation::data::other_files::Widgets;
-use aegis_updates_testbed::simulation::env_number;
 use aegis_updates_testbed::simulation::invariants::convergence;
 use aegis_updates_testbed::simulation::world::World;
 use aegis_updates_testbed::simulation::world::host::Behaviour;
+use aegis_updates_testbed::variables::env_number;
 use clap::Parser as _;
 
 use crate::simulate;
@@ -394,7 +394,10 @@ fn create_and_execute(world: &mut World, spec: Spec) -> Result<(), String> {
 #[test]
 #[ignore = "a long search: cargo xtask test --real"]
 fn suggested_commands_recover_from_every_final_state() {
-    let (from, count) = (env_number("FROM", 1), env_number("SEEDS", 60));
+    let (from, count) = (
+        env_number("FROM").unwrap_or(1),
+        env_number("SEEDS").unwrap_or(60),
+    );
     let mut failed = Vec::new();
     let mut seeds_by_command_count = std::collections::BTreeMap::<usize, u64>::new();
     let mut situations = std::collections::BTreeMap::<&str, u64>::new();
@@ -442,7 +445,7 @@ fn suggested_commands_recover_from_every_final_state() {
     );
     let reports: Vec<String> = failed
         .iter()
-        .take(env_number("FAILURES", 3) as usize)
+        .take(env_number("FAILURES").unwrap_or(3) as usize)
         .map(|(seed, first, why)| {
             let mut world = simulate(*seed, true);
             // Repeat the recovery with tracing on, for the failure report.

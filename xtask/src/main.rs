@@ -61,9 +61,8 @@ Test:
            Run mutation tests on the pure layers
   crash-matrix
            Run every cell of the crash matrix on real daemons (JOBS=N at a time; default: 2)
-  real-aegis [--rounds N [--from N]]
-           Roll the real aegis-server from 0.2.6 to 0.3.0 behind HAProxy. With --rounds, roll
-           forward and back N times, and kill the leader's daemon in every second round
+  real-aegis [--keep]
+           Roll the real aegis-server from 0.2.6 to 0.3.0 behind HAProxy
   lab setups | upgrade | ansible | systemd|pm2 [--aegis | --data]
            Adopt and roll databases under a process manager on three local hosts, under load,
            with killed daemons, a power cut and a bad release. `setups` tests wrappers, links and

@@ -4,7 +4,6 @@
 //! Builds and caches both versions, then runs a test in `tests/e2e/real_aegis/under_load`. The
 //! other tests of the real database use the same builds.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -19,9 +18,8 @@ pub const NEW: &str = "0.3.0";
 /// Environment variable that gives tests the directory with both builds.
 pub const ENV_VAR: &str = "TESTED_AEGIS";
 
-const USAGE: &str = "usage: cargo xtask real-aegis [--keep] [--rounds N [--from N]]";
+const USAGE: &str = "usage: cargo xtask real-aegis [--keep]";
 const SCENARIOS_TEST: &str = "real_aegis::under_load::good_and_bad_releases_fail_no_request";
-const ROUNDS_TEST: &str = "real_aegis::under_load::repeated_rolls_survive_leader_kills";
 
 /// Required tools, as (program, version flag, Debian package). `aegis-server` needs `make` and
 /// `perl` because it builds OpenSSL from source.
@@ -32,7 +30,11 @@ const TOOLS: [(&str, &str, &str); 3] = [
 ];
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
-    let (test, variables) = select_test(arguments).ok_or_else(|| Failure(USAGE.to_owned()))?;
+    let keeps_files = match arguments {
+        [] => false,
+        [flag] if flag == "--keep" => true,
+        _ => return Err(Failure(USAGE.to_owned())),
+    };
     let missing: Vec<&str> = TOOLS
         .into_iter()
         .filter(|(program, version_flag, _)| !succeeds(Command::new(program).arg(version_flag)))
@@ -48,37 +50,8 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     let servers = ensure_servers(&build_env)?;
     run(Command::new(build_test(&build_env, "e2e", Build::Dev)?)
         .env(ENV_VAR, servers)
-        .envs(
-            variables
-                .iter()
-                .map(|(name, value)| (name, value.to_string())),
-        )
-        .args(["--ignored", "--exact", test, "--nocapture"]))
-}
-
-/// Returns the test to run and its environment variables, or `None` if the flags are invalid.
-fn select_test(arguments: &[String]) -> Option<(&'static str, BTreeMap<&'static str, u64>)> {
-    let mut variables = BTreeMap::new();
-    // Accept `-- --rounds 2` and `--rounds=2` as well as `--rounds 2`.
-    let mut words = arguments.iter().flat_map(|word| word.split('='));
-    while let Some(flag) = words.next() {
-        let (name, value) = match flag {
-            "--" => continue,
-            "--keep" => ("KEEP", "1"),
-            "--rounds" => ("ROUNDS", words.next()?),
-            "--from" => ("FROM", words.next()?),
-            _ => return None,
-        };
-        variables.insert(name, value.parse::<u64>().ok()?);
-    }
-    match (
-        variables.contains_key("ROUNDS"),
-        variables.contains_key("FROM"),
-    ) {
-        (true, _) => Some((ROUNDS_TEST, variables)),
-        (false, false) => Some((SCENARIOS_TEST, variables)),
-        (false, true) => None,
-    }
+        .envs(keeps_files.then_some(("KEEP", "1")))
+        .args(["--ignored", "--exact", SCENARIOS_TEST, "--nocapture"]))
 }
 
 /// Builds both versions if they are not cached, and returns the directory that holds them.
@@ -129,26 +102,4 @@ fn install_command(target_directory: &Path, version: &str, root: &Path) -> Comma
         .arg("--target-dir")
         .arg(target_directory.join("aegis-server"));
     command
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn flags_select_the_test_and_its_variables() {
-        let select =
-            |line: &str| select_test(&line.split(' ').map(str::to_owned).collect::<Vec<_>>());
-        assert_eq!(
-            select("--keep"),
-            Some((SCENARIOS_TEST, BTreeMap::from([("KEEP", 1)])))
-        );
-        assert_eq!(
-            select("-- --rounds 2 --from=3"),
-            Some((ROUNDS_TEST, BTreeMap::from([("ROUNDS", 2), ("FROM", 3)])))
-        );
-        for invalid in ["--from 3", "--rounds", "--rounds many", "--other"] {
-            assert_eq!(select(invalid), None, "{invalid}");
-        }
-    }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_testbed::simulation::random::Random;
+use aegis_updates_testbed::variables::env_number;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -25,21 +26,19 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(600);
 /// Rounds spend most of their time waiting, so several run concurrently.
 pub const CONCURRENCY_DEFAULT: u64 = 6;
 
-pub fn env_number(variable: &str, default: u64) -> u64 {
-    let value = std::env::var(variable).ok();
-    value.and_then(|text| text.parse().ok()).unwrap_or(default)
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rounds() {
-    let (from, count) = (env_number("FROM", 1), env_number("ROUNDS", ROUNDS_DEFAULT));
+    let (from, count) = (
+        env_number("FROM").unwrap_or(1),
+        env_number("ROUNDS").unwrap_or(ROUNDS_DEFAULT),
+    );
     // Set `RUST_LOG` to see the members' logs.
     let log = tracing_subscriber::fmt().with_env_filter(EnvFilter::from_default_env());
     let _ = log.with_ansi(false).try_init();
     let started_at = Instant::now();
     let coverage = Arc::new(Coverage::default());
     let semaphore = Arc::new(Semaphore::new(
-        env_number("AT_ONCE", CONCURRENCY_DEFAULT) as usize
+        env_number("AT_ONCE").unwrap_or(CONCURRENCY_DEFAULT) as usize,
     ));
     let mut tasks = JoinSet::new();
     for seed in from..from + count {

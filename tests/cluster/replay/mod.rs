@@ -20,6 +20,7 @@ use std::sync::mpsc::channel;
 use std::time::Instant;
 
 use aegis_updates_testbed::simulation::random::Random;
+use aegis_updates_testbed::variables::env_number;
 use tracing_subscriber::EnvFilter;
 
 use crate::chaos::coverage::Coverage;
@@ -28,11 +29,6 @@ use crate::chaos::round_config::RoundConfig;
 const SEEDS_DEFAULT: u64 = 20;
 /// A run with at least this many seeds must cover every kind of fault.
 const COVERAGE_SEEDS_MIN: u64 = 500;
-
-fn env_number(variable: &str, default: u64) -> u64 {
-    let value = std::env::var(variable).ok();
-    value.and_then(|text| text.parse().ok()).unwrap_or(default)
-}
 
 /// Returns a shorter round with fewer requests than in the chaos suite, so that more seeds can run.
 fn round_config(seed: u64) -> RoundConfig {
@@ -50,7 +46,10 @@ fn round_config(seed: u64) -> RoundConfig {
     reason = "the real clock is only used to report the elapsed time"
 )]
 fn seeds() {
-    let (from, count) = (env_number("FROM", 1), env_number("SEEDS", SEEDS_DEFAULT));
+    let (from, count) = (
+        env_number("FROM").unwrap_or(1),
+        env_number("SEEDS").unwrap_or(SEEDS_DEFAULT),
+    );
     // Set `RUST_LOG` to see the members' logs.
     let log = tracing_subscriber::fmt().with_env_filter(EnvFilter::from_default_env());
     let _ = log.with_ansi(false).try_init();
@@ -63,7 +62,7 @@ fn seeds() {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get) as u64;
     // Each worker thread takes the next unused seed, and this thread collects the results.
     std::thread::scope(|scope| {
-        for _ in 0..env_number("THREADS", cores) {
+        for _ in 0..env_number("THREADS").unwrap_or(cores) {
             let (sender, coverage, next) = (sender.clone(), coverage.clone(), &next);
             scope.spawn(move || {
                 loop {
@@ -78,7 +77,7 @@ fn seeds() {
         }
         drop(sender);
         for (seed, result) in receiver {
-            if env_number("TRACE", 0) > 0 {
+            if env_number("TRACE").unwrap_or(0) > 0 {
                 eprintln!("seed {seed}: trace {} {}", result.trace, result.summary);
             }
             if !result.violations.is_empty() {

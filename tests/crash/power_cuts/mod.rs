@@ -22,6 +22,7 @@ use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::release::digest_of;
 use aegis_updates_testbed::support::wait::wait_for;
+use aegis_updates_testbed::variables::env_number;
 use aegis_updates_testbed::{scenarios, stage};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -43,11 +44,10 @@ const END_STATUSES: [&str; 5] = ["Completed", "Failed", "RolledBack", "Cancelled
 #[ignore = "power cuts: minutes, and loop devices; run on demand with CUTS=n SEED=n"]
 async fn acknowledged_writes_survive_power_cuts() {
     require_loop_devices();
-    let env_number = |name: &str, default: u64| {
-        let value = std::env::var(name).ok();
-        value.and_then(|text| text.parse().ok()).unwrap_or(default)
-    };
-    let (cuts, seed) = (env_number("CUTS", 10), env_number("SEED", 1));
+    let (cuts, seed) = (
+        env_number("CUTS").unwrap_or(10),
+        env_number("SEED").unwrap_or(1),
+    );
     println!("CUTS={cuts} SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let mut tally = Tally::new("power-cuts");

@@ -3,8 +3,9 @@
 
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_testbed::journal::Journal;
+use aegis_updates_testbed::variables::env_number;
 
-use super::{env_number, median};
+use super::median;
 use crate::data_loss::assert_output;
 use crate::etcd::client::Writer;
 use crate::etcd::unmanaged;
@@ -31,7 +32,7 @@ async fn step_at(etcd: &EtcdCluster, unix_ms: u64) -> String {
 async fn etcd_roll() {
     let [old, new] = releases();
     let (mut rolled_us, mut scripted_us) = (Vec::new(), Vec::new());
-    for _ in 0..env_number("N", 5) {
+    for _ in 0..env_number("N").unwrap_or(5) {
         let etcd = EtcdCluster::start(&old).await;
         let writer = Writer::start(&etcd.addresses);
         assert_output(&etcd.roll(&new, &[]).await, 0, &[]);

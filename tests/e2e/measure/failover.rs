@@ -17,13 +17,14 @@ use aegis_updates_testbed::journal::{Journal, Record};
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_for;
+use aegis_updates_testbed::variables::env_number;
 use aegis_updates_testbed::{scenarios, stage};
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::writers::Writers;
-use super::{DiskLoad, TIMINGS, env_number, percentile};
+use super::{DiskLoad, TIMINGS, percentile};
 use crate::outage_clients::principals;
 
 /// A failover that is slower than this, or was not measured, is printed with the record that
@@ -35,8 +36,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement: `cargo xtask measure failover [--frozen]`"]
 async fn failover() {
-    let count = env_number("N", 100);
-    let frozen = env_number("FROZEN", 0) == 1;
+    let count = env_number("N").unwrap_or(100);
+    let frozen = env_number("FROZEN").unwrap_or(0) == 1;
     let mut cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;
     let principals = principals(&cluster.api).await;
     let disk_load = DiskLoad::start(cluster.directory());

@@ -7,9 +7,10 @@ use std::time::Duration;
 use aegis_updates_testbed::etcd::UnmanagedEtcd;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
+use aegis_updates_testbed::variables::env_number;
 use tokio::time::{Instant, sleep};
 
-use super::{TIMINGS, env_number};
+use super::TIMINGS;
 
 /// Time for the cluster to finish forming and for its first health probes to complete.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
@@ -43,7 +44,7 @@ async fn measure(members: Vec<(String, u32)>, leader: &str) {
         .into_iter()
         .map(|(name, pid)| (name, pid, cpu_time(pid), Instant::now()))
         .collect();
-    sleep(Duration::from_secs(env_number("SECONDS", 30))).await;
+    sleep(Duration::from_secs(env_number("SECONDS").unwrap_or(30))).await;
     for (name, pid, cpu_before, sampled_at) in before {
         let core_fraction =
             (cpu_time(pid) - cpu_before).as_secs_f64() / sampled_at.elapsed().as_secs_f64();

@@ -12,11 +12,12 @@ use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::variables::env_number;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::writers::Writers;
-use super::{CpuLoad, DiskLoad, TIMINGS, env_number, percentile};
+use super::{CpuLoad, DiskLoad, TIMINGS, percentile};
 use crate::outage_clients::principals;
 
 /// Delay between two transfers.
@@ -25,7 +26,7 @@ const TRANSFER_INTERVAL: Duration = Duration::from_millis(500);
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement: `cargo xtask measure handoff`"]
 async fn handoff() {
-    let count = env_number("N", 100);
+    let count = env_number("N").unwrap_or(100);
     let cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;
     let principals = principals(&cluster.api).await;
     let disk_load = DiskLoad::start(cluster.directory());
@@ -83,13 +84,13 @@ async fn handoff() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement: `cargo xtask measure calm`"]
 async fn calm() {
-    let minutes = env_number("MINUTES", 30);
+    let minutes = env_number("MINUTES").unwrap_or(30);
     let cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;
     let principals = principals(&cluster.api).await;
     let before = count_terms(&cluster).await;
     let disk_load = DiskLoad::start(cluster.directory());
     let writers = Writers::start(&principals, &cluster.api.members);
-    let threads = env_number("BUSY", 0);
+    let threads = env_number("BUSY").unwrap_or(0);
     let cpu_load = CpuLoad::start(threads);
     sleep(Duration::from_secs(60 * minutes)).await;
     drop(cpu_load);

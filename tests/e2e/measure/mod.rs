@@ -94,14 +94,6 @@ impl Drop for CpuLoad {
     }
 }
 
-/// Reads a number from an environment variable.
-pub fn env_number(variable: &str, default: u64) -> u64 {
-    match std::env::var(variable) {
-        Ok(text) => text.parse().unwrap(),
-        Err(_) => default,
-    }
-}
-
 pub fn median(mut values: Vec<u64>) -> u64 {
     values.sort_unstable();
     percentile(&values, 0.5)

@@ -13,10 +13,9 @@ use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli};
 use aegis_updates_testbed::support::release::reference_node;
 use aegis_updates_testbed::support::wait::wait_until;
+use aegis_updates_testbed::variables::env_number;
 use tokio::process::Command;
 use tokio::time::Instant;
-
-use super::env_number;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement: `cargo xtask measure sharing`"]
@@ -29,7 +28,7 @@ async fn sharing() {
     recipe.build(&reference_node(), &path).await.unwrap();
     // Pad the binary to the requested size.
     let mut file = OpenOptions::new().append(true).open(&path).unwrap();
-    for block in 0..env_number("MEGABYTES", 200) {
+    for block in 0..env_number("MEGABYTES").unwrap_or(200) {
         file.write_all(&vec![block as u8; 1 << 20]).unwrap();
     }
     drop(file);

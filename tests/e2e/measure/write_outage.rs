@@ -6,13 +6,14 @@ use std::time::Duration;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT};
 use aegis_updates_testbed::support::wait::wait_for;
+use aegis_updates_testbed::variables::env_number;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::time::{Instant, interval, sleep};
 
-use super::{TIMINGS, env_number, median};
+use super::{TIMINGS, median};
 use crate::etcd::unmanaged;
 use crate::etcd::{client, releases};
 
@@ -56,7 +57,7 @@ async fn ours() {
     let mut cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;
     for (mode, signal) in SIGNALS {
         let mut samples = Vec::new();
-        for attempt in 0..env_number("N", 11) {
+        for attempt in 0..env_number("N").unwrap_or(11) {
             wait_for(WAIT_TIMEOUT, "the status is OK", async || {
                 stage::run_cli(&cluster, "n1", &["status", "--check"])
                     .await
@@ -95,7 +96,7 @@ async fn etcd() {
     let (_network, mut etcd) = unmanaged::start(&release).await;
     for (mode, signal) in SIGNALS {
         let mut samples = Vec::new();
-        for attempt in 0..env_number("N", 11) {
+        for attempt in 0..env_number("N").unwrap_or(11) {
             let (leader, _) = client::leader(&etcd.addresses).await;
             settle(attempt).await;
             stage::signal(etcd.pid(leader), signal);

@@ -22,15 +22,16 @@ use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::rules;
 use aegis_updates_testbed::trace::Trace;
+use aegis_updates_testbed::variables::env_number;
 use cuts::{CUTS, Cut, wait_for_agreed_leader};
 use tokio::time::Instant;
 
 use self::network::Network;
 use crate::roll_tracker::NAMES;
+use crate::rounds::check_trace_file;
 use crate::rounds::fault_cluster::{FaultCluster, tools};
 use crate::rounds::runner::{RoundResult, run_round_with};
 use crate::rounds::script::{FaultKind, FaultTarget, Random, ReleaseKind, Script};
-use crate::rounds::{check_trace_file, env_number};
 
 /// One round for each kind of partition. The last applies it while the database being updated is
 /// down.

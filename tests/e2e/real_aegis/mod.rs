@@ -25,7 +25,7 @@ mod single_node;
 mod stand_in;
 mod statements;
 mod traffic;
-mod under_load;
+pub mod under_load;
 mod upgrade;
 
 use std::collections::BTreeSet;

@@ -16,6 +16,7 @@ use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::stage::{self, run_cli_ok};
 use aegis_updates_testbed::timings::Timings;
+use aegis_updates_testbed::variables::env_number;
 use futures_util::future::{join, join_all};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -23,7 +24,7 @@ use self::profile::{record_effects, record_steps};
 use super::traffic::{Client, Model, Traffic};
 use super::{NEW, OLD, assert_nothing_missing, prebuilt_server, seed};
 use crate::balancers::haproxy::ShippedHaproxy;
-use crate::measure::{env_number, median};
+use crate::measure::median;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -60,13 +61,13 @@ impl Size {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark: cargo xtask measure away"]
 async fn small() {
-    measure(Size::Small, env_number("N", 2)).await;
+    measure(Size::Small, env_number("N").unwrap_or(2)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark: cargo xtask measure away-large"]
 async fn large() {
-    measure(Size::Large, env_number("N", 1)).await;
+    measure(Size::Large, env_number("N").unwrap_or(1)).await;
 }
 
 async fn measure(size: Size, rounds: u64) {

@@ -25,6 +25,7 @@ mod recovery;
 pub mod runner;
 pub mod script;
 mod trace;
+mod under_load;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -33,6 +34,7 @@ use aegis_updates_core::plans::progress::Step;
 use aegis_updates_testbed::rules;
 use aegis_updates_testbed::support::prerequisites::require_program;
 use aegis_updates_testbed::trace::Trace;
+use aegis_updates_testbed::variables::env_number;
 use script::{FAULT_KINDS, FAULTY_RELEASES, FaultKind, ReleaseKind, Script};
 use tokio::time::Instant;
 
@@ -177,11 +179,6 @@ fn trace_path(seed: u64) -> PathBuf {
     let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("rounds");
     std::fs::create_dir_all(&directory).unwrap();
     directory.join(format!("round-{seed}.jsonl"))
-}
-
-pub fn env_number(variable: &str) -> Option<u64> {
-    let text = std::env::var(variable).ok()?;
-    Some(text.parse().unwrap())
 }
 
 /// Statistics over all rounds of a run.

@@ -22,6 +22,7 @@ use aegis_updates_server::http::state::ApiState;
 use aegis_updates_server::http::transport::listen::serve_tcp;
 use aegis_updates_testbed::in_process::fixtures::{secret_of, spec, token};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
+use aegis_updates_testbed::variables::env_number;
 use axum::middleware::from_fn_with_state;
 use tokio::net::TcpListener;
 use tokio::process::Command;
@@ -29,7 +30,6 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use self::monitor::Monitor;
-use crate::env_number;
 
 /// The environment variable with the path of the Python interpreter that `cargo xtask test --real`
 /// installs. schemathesis is in the same directory.
@@ -95,7 +95,7 @@ async fn run(role: Role, phases: &str, examples: u64) -> Arc<Monitor> {
         &address,
         role,
         phases,
-        env_number("EXAMPLES", examples),
+        env_number("EXAMPLES").unwrap_or(examples),
     );
     let output = timeout(RUN_TIMEOUT, fuzzing)
         .await

@@ -19,6 +19,7 @@ mod moves;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use aegis_updates_core::base::digest::Digest;
+use aegis_updates_testbed::variables::env_number;
 use moves::{FaultKind, Move};
 
 use self::model::{Model, Setup};
@@ -47,8 +48,7 @@ struct ExplorationStats {
 /// Visits the states reachable with at most `max_faults` faults of these kinds. The search is
 /// breadth-first, so a violation is reported with a shortest path.
 fn explore(setup: Setup, kinds: &[FaultKind], max_faults: u8) -> Result<ExplorationStats, String> {
-    let states_max =
-        aegis_updates_testbed::simulation::env_number("STATES", DEFAULT_STATE_LIMIT) as usize;
+    let states_max = env_number("STATES").unwrap_or(DEFAULT_STATE_LIMIT) as usize;
     let mut start = Model::start(setup);
     let start_fingerprint = start.fingerprint();
     // Maps each visited state to its predecessor and the move that led from there.
@@ -132,7 +132,7 @@ fn explore_and_report(
 
 /// Returns the number of faults allowed on one path: 1, unless `TROUBLES` overrides it.
 fn max_faults() -> u8 {
-    aegis_updates_testbed::simulation::env_number("TROUBLES", 1) as u8
+    env_number("TROUBLES").unwrap_or(1) as u8
 }
 
 /// The plan completes in every order of events.

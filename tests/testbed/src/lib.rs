@@ -29,6 +29,7 @@ pub mod rules;
 pub mod simulation;
 pub mod trace;
 pub mod trace_queries;
+pub mod variables;
 
 #[cfg(feature = "testing")]
 pub mod api;

@@ -107,6 +107,15 @@ pub const SUITES: &[Suite] = &[
         )
     },
     Suite {
+        build_kind: BuildKind::WithAegis,
+        ..suite(
+            "good-rolls-under-load",
+            "e2e",
+            "rounds::under_load::good_rolls_survive_leader_kills",
+            &[("JOBS", "1"), ("VERBOSE", "1")],
+        )
+    },
+    Suite {
         build_kind: BuildKind::WithLab,
         ..suite(
             "habit-rounds",

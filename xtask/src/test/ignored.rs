@@ -26,6 +26,7 @@ const MEASUREMENTS_AND_TOOLS: &[(&str, &str)] = &[
     ("e2e", "rounds::data::isolated_round"),
     ("e2e", "rounds::habits::isolated_round"),
     ("e2e", "rounds::quorum::isolated_round"),
+    ("e2e", "rounds::under_load::isolated_round"),
     ("group", "crash::child"),
     ("host", "managers::below_systemd"),
     ("host", "test_host::daemon_body"),
@@ -102,9 +103,6 @@ fn runs_test(command: &str, binary: &str, test: &str) -> bool {
         ["xtask", "lab", _, "--data"] => binary == "e2e" && test.contains(lab::DATA_TESTS),
         ["xtask", "crash-matrix"] => binary == "e2e" && test == crash_matrix::TEST,
         ["xtask", "real-aegis"] => test.ends_with("::good_and_bad_releases_fail_no_request"),
-        ["xtask", "real-aegis", "--rounds", _] => {
-            test.ends_with("::repeated_rolls_survive_leader_kills")
-        }
         _ => false,
     }
 }

@@ -59,7 +59,7 @@ pub const PARTS: &[Part] = &[
         Databases,
         &[
             "xtask real-aegis",
-            "xtask real-aegis --rounds 4",
+            "xtask suites good-rolls-under-load",
             "xtask suites aegis-roll aegis-interrupted aegis-quorum-loss aegis-statements",
         ],
     ),

@@ -11,6 +11,7 @@ mod workload;
 
 use std::sync::Arc;
 
+use aegis_updates_testbed::variables::env_number;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
@@ -19,7 +20,7 @@ use tracing_subscriber::EnvFilter;
 
 use self::scenario::Scenario;
 use super::coverage::Coverage;
-use super::real_time::{CONCURRENCY_DEFAULT, env_number};
+use super::real_time::CONCURRENCY_DEFAULT;
 
 /// Restores a majority while the others are down, all members, and a minority of a running cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -32,8 +33,8 @@ async fn fixed_seeds() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "takes minutes; run `cargo xtask suites cluster-restores`"]
 async fn rounds() {
-    let from = env_number("FROM", 1);
-    run_seeds((from..from + env_number("ROUNDS", 100)).collect()).await;
+    let from = env_number("FROM").unwrap_or(1);
+    run_seeds((from..from + env_number("ROUNDS").unwrap_or(100)).collect()).await;
 }
 
 async fn run_seeds(seeds: Vec<u64>) -> Arc<Coverage> {
@@ -42,7 +43,7 @@ async fn run_seeds(seeds: Vec<u64>) -> Arc<Coverage> {
     let (started_at, runs) = (Instant::now(), seeds.len());
     let coverage = Arc::new(Coverage::default());
     let semaphore = Arc::new(Semaphore::new(
-        env_number("AT_ONCE", CONCURRENCY_DEFAULT) as usize
+        env_number("AT_ONCE").unwrap_or(CONCURRENCY_DEFAULT) as usize,
     ));
     let mut tasks = Vec::new();
     for seed in seeds {

@@ -1,11 +1,10 @@
 //! Tests the real Aegis server under heavy key-value load, with the default balancer waits and an
-//! HAProxy that never retries. `cargo xtask real-aegis` runs these tests. If `KEEP` is set, the
+//! HAProxy that never retries. `cargo xtask real-aegis` runs this test. If `KEEP` is set, the
 //! cluster's files are kept.
 
 mod files;
-mod prune;
-mod rounds;
-mod scenarios;
+pub mod prune;
+pub mod scenarios;
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_testbed::cluster::Cluster;
@@ -14,7 +13,6 @@ use aegis_updates_testbed::timings::Timings;
 use aegis_updates_testbed::{report, stage};
 
 use super::{NEW, OLD, server_path};
-use crate::measure::env_number;
 
 /// `drain_grace` and `ready_settle` give the load balancer time to notice that a node has left or
 /// returned to rotation. They have the product's default values, because HAProxy runs with its
@@ -22,7 +20,7 @@ use crate::measure::env_number;
 ///
 /// The rejoin timeout is long because `aegis-server` sends heartbeats only every 5 s. `soak` is how
 /// long an updated node is monitored before the next one starts.
-const TIMINGS: Timings = Timings {
+pub const TIMINGS: Timings = Timings {
     drain_grace: Millis::seconds(7),
     ready_settle: Millis::seconds(5),
     verify: Millis::seconds(20),
@@ -33,7 +31,7 @@ const TIMINGS: Timings = Timings {
 
 /// How often HAProxy polls each daemon for readiness. This is about the longest interval that the
 /// default `drain_grace` covers.
-const AGENT_CHECK_INTERVAL: Millis = Millis::seconds(5);
+pub const AGENT_CHECK_INTERVAL: Millis = Millis::seconds(5);
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: `cargo xtask real-aegis`"]
@@ -52,21 +50,6 @@ async fn good_and_bad_releases_fail_no_request() {
     assert!(report::all_passed(&results));
 }
 
-/// `ROUNDS` sets the number of rounds, and `FROM` the number of the first.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes minutes: `cargo xtask real-aegis --rounds N`"]
-async fn repeated_rolls_survive_leader_kills() {
-    println!("{TIMINGS}");
-    let [old, new] = [OLD, NEW].map(release);
-    let range = (
-        env_number("FROM", 0) as usize,
-        env_number("ROUNDS", 2) as usize,
-    );
-    let tools = stage::tools(TIMINGS);
-    let passed = until_ctrl_c(rounds::run(&tools, (&old, &new), range, keeps_files())).await;
-    assert!(passed.unwrap());
-}
-
 /// Panics on Ctrl-C, which drops the cluster. The daemons have their own process groups, so the
 /// signal does not reach them.
 async fn until_ctrl_c<T>(work: impl Future<Output = T>) -> T {
@@ -81,6 +64,6 @@ fn release(version: &str) -> Release {
     Release::from_file(version, &path).unwrap()
 }
 
-fn keeps_files() -> bool {
+pub fn keeps_files() -> bool {
     std::env::var_os("KEEP").is_some()
 }

@@ -45,6 +45,7 @@ use crate::real_aegis::{NEW, OLD, prebuilt_server};
 const RANDOM: Batch = Batch {
     suite: "data-rounds",
     test: "rounds::data::isolated_round",
+    timeout: batch::ROUND_TIMEOUT,
     describe: |seed| Script::new(Mode::Random, seed).to_string(),
 };
 const GOOD: Batch = Batch {

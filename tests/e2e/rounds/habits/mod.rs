@@ -19,6 +19,7 @@ async fn random_rounds_do_no_harm() {
     let batch = Batch {
         suite: "habit-rounds",
         test: "rounds::habits::isolated_round",
+        timeout: batch::ROUND_TIMEOUT,
         describe: |seed| Script::new(seed).to_string(),
     };
     batch::run(batch, batch::seeds_from_environment(20)).await;

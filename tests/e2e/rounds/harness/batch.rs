@@ -6,17 +6,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aegis_updates_testbed::variables::env_number;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use super::isolation;
-use crate::rounds::env_number;
 
 const JOB_VARIABLE: &str = "ROUND_JOB";
 const DEFAULT_JOBS: u64 = 3;
-const ROUND_TIMEOUT: Duration = Duration::from_secs(840);
+pub const ROUND_TIMEOUT: Duration = Duration::from_secs(840);
 
 /// A kind of round.
 #[derive(Clone, Copy)]
@@ -27,6 +27,8 @@ pub struct Batch {
     pub test: &'static str,
     /// Describes the choices of a seed.
     pub describe: fn(u64) -> String,
+    /// The time limit of one round.
+    pub timeout: Duration,
 }
 
 /// The instructions for one round's process.
@@ -61,10 +63,10 @@ impl Job {
         .unwrap();
     }
 
-    async fn execute(&self, test: &str) -> Outcome {
-        let mut command = isolation::command(test, &self.directory);
+    async fn execute(&self, batch: Batch) -> Outcome {
+        let mut command = isolation::command(batch.test, &self.directory);
         command.env(JOB_VARIABLE, serde_json::to_string(self).unwrap());
-        let exit = timeout(ROUND_TIMEOUT, command.status()).await;
+        let exit = timeout(batch.timeout, command.status()).await;
         match fs::read(self.directory.join("outcome.json")) {
             Ok(outcome) => serde_json::from_slice(&outcome).unwrap(),
             Err(_) => Outcome {
@@ -137,7 +139,7 @@ async fn run_and_print(batch: Batch, seed: u64) -> Outcome {
         directory: directory.path().to_owned(),
     };
     let started = Instant::now();
-    let outcome = job.execute(batch.test).await;
+    let outcome = job.execute(batch).await;
 
     let has_failed = !outcome.harms.is_empty();
     let verdict = if has_failed { "FAILED" } else { "passed" };

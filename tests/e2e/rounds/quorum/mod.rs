@@ -13,8 +13,9 @@ mod operator;
 mod round;
 mod script;
 
+use aegis_updates_testbed::variables::env_number;
+
 use self::script::Script;
-use super::env_number;
 use super::harness::batch::{self, Batch, Job};
 use crate::profiles::{etcd, installed};
 
@@ -28,6 +29,7 @@ async fn random_rounds_do_no_harm() {
     let batch = Batch {
         suite: "quorum-rounds",
         test: "rounds::quorum::isolated_round",
+        timeout: batch::ROUND_TIMEOUT,
         describe: |seed| format!("{:?}", Script::new(seed)),
     };
     batch::run(

@@ -20,11 +20,3 @@ pub mod random;
 pub mod situations;
 pub mod trace;
 pub mod world;
-
-/// Reads a number from an environment variable. Returns `default` if it is unset or not a number.
-pub fn env_number(variable: &str, default: u64) -> u64 {
-    std::env::var(variable)
-        .ok()
-        .and_then(|text| text.parse().ok())
-        .unwrap_or(default)
-}

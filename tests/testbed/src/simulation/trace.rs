@@ -44,7 +44,7 @@ impl Trace {
     }
 
     pub fn tail(&self) -> &[String] {
-        let count = super::env_number("TRACE", TAIL) as usize;
+        let count = crate::variables::env_number("TRACE").unwrap_or(TAIL) as usize;
         &self.lines[self.lines.len().saturating_sub(count)..]
     }
 }

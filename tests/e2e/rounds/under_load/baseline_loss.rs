@@ -3,7 +3,7 @@
 //!
 //! The server rewrites its single key file in place on every write and again on SIGTERM. A stop
 //! during writes can leave a partial file, which the server ignores at its next start. The
-//! endurance test in the parent module expects no lost writes, and this figure is the baseline to
+//! round in the parent module expects no lost writes, and this figure is the baseline to
 //! compare that with.
 
 use std::time::Duration;

@@ -1,6 +1,4 @@
-//! Runs one leg of an endurance test round. A round has two legs: a rolling update to the new
-//! version, and the return to the old one. Each leg runs one update plan under traffic behind
-//! HAProxy, and may kill the leader's daemon.
+//! Runs one leg of a round trip: one plan under traffic behind HAProxy, which may lose its leader.
 //!
 //! The outcome is checked twice. `rules::scenario` compares it with the expected result, and
 //! `rules::violations` checks the safety invariants on the trace.

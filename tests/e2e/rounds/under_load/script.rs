@@ -1,12 +1,11 @@
-//! Derives the parameters of an endurance test round from its number. A round updates the cluster
-//! (the forward leg) and then restores the old version (the return leg). The parameters say how it
-//! returns, and whether and when the leader's daemon is killed.
+//! Derives from a round trip's number how it returns to the old version, and whether and when the
+//! leader's daemon is killed.
 
 use std::fmt;
 
 use aegis_updates_core::plans::progress::Step;
 
-/// How a round returns to the old version.
+/// How a trip returns to the old version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReturnMethod {
     /// Roll back the completed plan, using the previous binaries on the hosts.
@@ -28,7 +27,7 @@ pub struct Kill {
     pub wait_for_new_leader: bool,
 }
 
-/// The parameters of one round.
+/// The parameters of one trip.
 #[derive(Debug, Clone, Copy)]
 pub struct Script {
     pub number: usize,
@@ -37,10 +36,10 @@ pub struct Script {
 }
 
 impl Script {
-    /// Returns the parameters for round `number`. Odd rounds have a kill, and 18 consecutive rounds
+    /// Returns the parameters for trip `number`. Odd trips have a kill, and 18 consecutive trips
     /// kill at each update step once.
-    pub fn for_round(number: usize) -> Self {
-        // Rounds come in pairs: one without a kill, then one with. Each parameter cycles with a
+    pub fn for_trip(number: usize) -> Self {
+        // Trips come in pairs: one without a kill, then one with. Each parameter cycles with a
         // different period, so that the combinations vary.
         let pair = number / 2;
         let kill = Step::UPDATE_STEPS
@@ -69,12 +68,17 @@ impl Script {
     }
 }
 
-impl fmt::Display for ReturnMethod {
+impl fmt::Display for Script {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Rollback => "by rollback",
-            Self::NewPlan => "by a new plan",
-        })
+        write!(
+            f,
+            "trip {} returns by {:?}",
+            self.number, self.return_method
+        )?;
+        match self.kill {
+            Some(kill) => write!(f, ", with a kill {kill}"),
+            None => Ok(()),
+        }
     }
 }
 
