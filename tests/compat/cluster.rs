@@ -11,6 +11,7 @@ use aegis_updates_core::base::version::Supported;
 use aegis_updates_testbed::api::Api;
 use aegis_updates_testbed::cluster::cleanup::{kill_processes_under, processes_under};
 use aegis_updates_testbed::ports::lock_path;
+use aegis_updates_testbed::support::daemon;
 use aegis_updates_testbed::support::origin::Origin;
 use aegis_updates_testbed::wait;
 use rustix::process::{Pid, Signal, kill_process};
@@ -118,16 +119,14 @@ impl Cluster {
 
     pub fn serve_command(&self, node: &str) -> Command {
         let mut command = self.command(node);
-        command.args(["serve", "--config"]);
-        command.arg(self.path(node).join("config.toml"));
+        daemon::serve(command.as_std_mut(), &self.path(node));
         command
     }
 
     pub fn start(&mut self, node: &str) {
-        let path = self.path(node).join("daemon.log");
-        let log = File::options().create(true).append(true).open(path);
-        let daemon = self.serve_command(node).stderr(log.unwrap()).spawn();
-        self.daemons[position(node)] = Some(daemon.unwrap());
+        let mut command = self.command(node);
+        daemon::serve_with_log(command.as_std_mut(), &self.path(node)).unwrap();
+        self.daemons[position(node)] = Some(command.spawn().unwrap());
     }
 
     /// Starts every daemon, and waits until each can serve a linearizable read.

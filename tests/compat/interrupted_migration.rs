@@ -12,6 +12,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use aegis_updates_testbed::support::daemon;
 use rocksdb::{DB, IteratorMode, Options};
 
 use crate::cluster::{CURRENT_BUILD, Cluster, address};
@@ -99,8 +100,7 @@ async fn migration_resumes_after_a_kill_at_every_write() {
 
 /// Appends the arguments of `serve` to `command`, and runs it until it exits.
 fn serve(cluster: &Cluster, mut command: Command) -> Output {
-    command.args(["serve", "--config"]);
-    command.arg(cluster.path(NODE).join("config.toml"));
+    daemon::serve(&mut command, &cluster.path(NODE));
     command.output().expect("strace is installed")
 }
 

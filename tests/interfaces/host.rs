@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use aegis_updates_testbed::support::daemon;
 use aegis_updates_testbed::support::ports::{Port, lease};
 use aegis_updates_testbed::support::release::Recipe;
 use rustix::process::{Pid, Signal, kill_process};
@@ -98,10 +99,9 @@ impl Host {
     /// Forms a cluster and waits until its database is healthy. Returns the JSON output of `cluster init`.
     pub fn start(&mut self) -> Value {
         let formed = self.json("cluster init --config config.toml");
-        let log = std::fs::File::create(self.path("daemon.log")).unwrap();
-        let mut serve = self.command("serve --config");
-        serve.arg(self.path("config.toml"));
-        self.daemon = Some(serve.stdout(Stdio::null()).stderr(log).spawn().unwrap());
+        let mut serve = self.command("");
+        daemon::serve_with_log(&mut serve, self.directory.path()).unwrap();
+        self.daemon = Some(serve.spawn().unwrap());
         self.wait_until_healthy();
         formed
     }
@@ -160,7 +160,7 @@ impl Host {
     pub fn command(&self, arguments: &str) -> Command {
         let mut command = command();
         command
-            .args(arguments.split(' '))
+            .args(arguments.split_terminator(' '))
             .current_dir(&self.directory)
             .env("XDG_CONFIG_HOME", self.directory.path())
             .env("AEGIS_UPDATES_CONTROL_SOCKET", self.path("control.sock"));

@@ -1,6 +1,6 @@
 //! The fixture for tests that need only one real Aegis node.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::PathBuf;
 use std::process::{Output, Stdio};
 
@@ -8,6 +8,7 @@ use aegis_updates_testbed::cluster::cleanup::kill_processes_under;
 use aegis_updates_testbed::ports::Port;
 use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT};
+use aegis_updates_testbed::support::daemon;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -106,21 +107,11 @@ environment = {{ LD_PRELOAD = {hook_library:?}{environment} }}
         // The supervisor rereads the file, and must not find it half written.
         let (next, config) = (self.path("config.next"), self.path("config.toml"));
         fs::write(&next, format!("{}{setting}\n", self.config)).unwrap();
-        fs::rename(next, &config).unwrap();
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.path("daemon.log"));
-        let daemon = Command::new(stage::updater())
-            .args(["serve", "--config"])
-            .arg(config)
-            .current_dir(&self.directory)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log.unwrap())
-            .kill_on_drop(true)
-            .spawn();
-        self.daemon = Some(daemon.unwrap());
+        fs::rename(next, config).unwrap();
+        let mut command = Command::new(stage::updater());
+        daemon::serve_with_log(command.as_std_mut(), self.directory.path()).unwrap();
+        command.current_dir(&self.directory).kill_on_drop(true);
+        self.daemon = Some(command.spawn().unwrap());
         wait_until(WAIT_TIMEOUT, "the daemon responds", async || {
             self.run("plan list").await.status.success()
         })

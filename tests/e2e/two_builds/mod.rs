@@ -12,11 +12,10 @@ mod mixed_cluster;
 mod processes;
 mod raft_snapshot;
 
-use std::process::Stdio;
-
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_host::installation::marker;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::daemon;
 use aegis_updates_testbed::timings::Timings;
 use serde_json::{Value, json};
 use tokio::process::Command;
@@ -184,11 +183,8 @@ async fn check_old_daemon_refuses_to_start(mixed: &mut MixedCluster) -> usize {
     let marker = marker::path(&host.install_path());
     for &(code, message) in refusals {
         let mut old_daemon = Command::new(Build::Released.program());
-        old_daemon
-            .args(["serve", "--config"])
-            .arg(host.config_path())
-            .stdin(Stdio::null())
-            .kill_on_drop(true);
+        daemon::serve(old_daemon.as_std_mut(), &host.directory);
+        old_daemon.kill_on_drop(true);
         let output = timeout(WAIT_TIMEOUT, old_daemon.output())
             .await
             .unwrap()

@@ -12,6 +12,7 @@ use aegis_updates_testbed::cluster::cleanup::kill_processes_under;
 use aegis_updates_testbed::http_client;
 use aegis_updates_testbed::ports::Port;
 use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT};
+use aegis_updates_testbed::support::daemon;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -165,7 +166,7 @@ environment = {{ AEGIS_ADMIN_USERNAME = "admin", AEGIS_ADMIN_PASSWORD = "{PASSWO
     fn command(&self, line: &str) -> Command {
         let mut command = Command::new(stage::updater());
         command
-            .args(line.split(' '))
+            .args(line.split_terminator(' '))
             .current_dir(&self.directory)
             .stdin(Stdio::null())
             .kill_on_drop(true);
@@ -173,8 +174,9 @@ environment = {{ AEGIS_ADMIN_USERNAME = "admin", AEGIS_ADMIN_PASSWORD = "{PASSWO
     }
 
     async fn start_daemon(&self) -> Child {
-        let mut serve = self.command("serve --config");
-        let daemon = serve.arg(self.path("config.toml")).spawn().unwrap();
+        let mut serve = self.command("");
+        daemon::serve(serve.as_std_mut(), self.directory.path());
+        let daemon = serve.spawn().unwrap();
         self.await_status(&format!("{OLD}  serving")).await;
         daemon
     }

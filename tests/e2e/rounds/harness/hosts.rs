@@ -1,13 +1,14 @@
 //! The daemons of a round. The ports are fixed, because each round has its own network namespace.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 
 use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT};
+use aegis_updates_testbed::support::daemon;
 use aegis_updates_testbed::support::wait::wait_for;
 
 use super::network;
@@ -134,18 +135,8 @@ agent_check = "{agent_check}"
     }
 
     pub fn start_daemon(&self, node: usize) {
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.host(node).join("daemon.log"));
         let mut command = self.command(node, &stage::updater());
-        command
-            .args(["serve", "--config"])
-            .arg(self.host(node).join("config.toml"));
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log.unwrap());
+        daemon::serve_with_log(&mut command, &self.host(node)).unwrap();
         if self.has_groups {
             command.gid(group(node));
         }

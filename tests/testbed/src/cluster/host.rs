@@ -2,7 +2,7 @@
 //! process. The daemon manages the database, so nothing here starts or stops one.
 
 use std::collections::BTreeMap;
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Output, Stdio};
@@ -15,6 +15,7 @@ use tokio::process::{Child, Command};
 
 use super::super::error::Error;
 use super::super::ports::Port;
+use super::super::support::daemon;
 use super::super::timings::Timings;
 use super::super::{backend, observer};
 
@@ -269,23 +270,12 @@ impl Host {
 
     /// Starts the daemon and appends its output to its log file.
     pub fn start(&mut self, command: Command) -> Result<(), Error> {
-        let path = self.daemon_log();
-        let log = || {
-            OpenOptions::new()
-                .create(true)
-                .append(true)
-                .open(&path)
-                .map_err(Error::io("open", path.display()))
-        };
         let mut command = self.wrap(command);
+        daemon::serve_with_log(command.as_std_mut(), &self.directory)
+            .map_err(Error::io("open", self.daemon_log().display()))?;
         let child = command
-            .args(["serve", "--config"])
-            .arg(self.config_path())
             .envs(ALLOCATOR)
             .current_dir(&self.directory)
-            .stdin(Stdio::null())
-            .stdout(log()?)
-            .stderr(log()?)
             // A separate process group keeps Ctrl-C from reaching the daemon. The test program
             // handles the signal and cleans up.
             .process_group(0)

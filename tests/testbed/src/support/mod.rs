@@ -5,6 +5,7 @@
 //! tests.
 
 pub mod browser;
+pub mod daemon;
 pub mod http;
 pub mod node;
 pub mod origin;
