@@ -80,6 +80,15 @@ async fn timeout_during_retry_reports_server_error() {
     assert!(error.to_string().contains("error from the stub server"));
 }
 
+/// Without the pauses, there would be time for a third attempt.
+#[tokio::test(start_paused = true)]
+async fn client_pauses_between_attempts() {
+    pace_clock();
+    let codes = &["no_leader", "no_leader", "outcome_unknown"];
+    let error = post_to_failing_stub(codes, Duration::from_millis(1_690)).await;
+    assert_eq!(error_code(&error), "no_leader", "{error}");
+}
+
 /// The first attempt may have been applied. A later attempt that had no effect does not rule that
 /// out.
 #[tokio::test(start_paused = true)]
