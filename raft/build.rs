@@ -4,7 +4,6 @@
 //! and leaves it to the linker to find the library. With any other value, or with none as in `cargo
 //! install --git`, this script does nothing.
 
-use std::error::Error;
 use std::path::Path;
 use std::{env, fs};
 
@@ -21,14 +20,14 @@ fn main() {
         return;
     }
     if let Err(error) = link_cached_library() {
-        println!("cargo::error=cannot build RocksDB: {error}");
+        println!("cargo::error=cannot build RocksDB: {error:#}");
         println!("cargo::error=to use the slower build of librocksdb-sys, set ROCKSDB_COMPILE=1");
     }
 }
 
-fn link_cached_library() -> Result<(), Box<dyn Error>> {
+fn link_cached_library() -> anyhow::Result<()> {
     if env::var("TARGET")? != env::var("HOST")? {
-        return Err("the cached build does not support cross-compilation".into());
+        anyhow::bail!("the cached build does not support cross-compilation");
     }
     let library = Library::new(env::var("DEP_ROCKSDB_CARGO_MANIFEST_DIR")?.into())?;
     library.ensure_built()?;

@@ -1,4 +1,4 @@
-//! Rolls back nodes of a finished plan (a rolling update), or restores a single binary.
+//! Rolls back nodes of a finished plan, or restores a single binary.
 //!
 //! [`rollback_node`] and [`rollback_nodes`] ask the daemons to run a rollback plan, which drains
 //! and restarts each database. [`restore_backup`] only replaces a local file, and needs no daemon.

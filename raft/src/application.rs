@@ -191,13 +191,6 @@ impl Membership {
 }
 
 /// The stored rows could not be read or decoded. The member must not run.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("failed to restore the state from disk: {0}")]
 pub struct RestoreError(pub String);
-
-impl fmt::Display for RestoreError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "failed to restore the state from disk: {}", self.0)
-    }
-}
-
-impl std::error::Error for RestoreError {}

@@ -1,7 +1,5 @@
 //! Evaluates whether a release may be activated (rolled out to the nodes), either offline against a
 //! given policy or by asking the local daemon.
-//!
-//! A *plan* is one rolling update, and a *scope* is the group of nodes that it updates.
 
 use aegis_updates_api::client;
 use aegis_updates_api::plans::Preview;

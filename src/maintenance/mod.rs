@@ -3,11 +3,6 @@
 //!
 //! [`MaintenanceService`] and [`OtaManager`] (over-the-air updates) are clients of the local
 //! daemon's control socket.
-//!
-//! A *state snapshot* records a digest of the cluster state that a majority of the members agree
-//! on. It is not a database backup. While it is taken, the *writer fence* blocks changes to that
-//! state. A *plan* is one rolling update, in which each node first *stages* (downloads and
-//! verifies) the release.
 
 mod evaluator;
 mod ota;
@@ -53,8 +48,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Epoch(u64);
 
-/// The name on whose behalf a state snapshot is proposed. It is recorded in the journal (the audit
-/// log) as the reason, and is not authenticated.
+/// The name on whose behalf a state snapshot is proposed. It is recorded in the journal as the
+/// reason, and is not authenticated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuthorityId(String);
 

@@ -1,5 +1,5 @@
-//! `OtaManager` (over-the-air updates) rolls a release out to one *scope*, or group of nodes, at a
-//! time. For each scope it asks the local daemon to create a *plan*, which is one rolling update.
+//! `OtaManager` (over-the-air updates) rolls a release out to one scope at a time. For each scope
+//! it asks the local daemon to create a plan.
 
 use std::path::PathBuf;
 use std::time::Duration;

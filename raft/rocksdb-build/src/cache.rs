@@ -4,10 +4,12 @@
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 
+use anyhow::Context as _;
+
 use crate::error_at;
 
 /// Returns the user's cache directory: `$XDG_CACHE_HOME`, or `$HOME/.cache`.
-pub fn cache_home() -> Result<PathBuf, String> {
+pub fn cache_home() -> anyhow::Result<PathBuf> {
     let absolute = |name: &str| {
         std::env::var_os(name)
             .map(PathBuf::from)
@@ -15,14 +17,12 @@ pub fn cache_home() -> Result<PathBuf, String> {
     };
     absolute("XDG_CACHE_HOME")
         .or_else(|| absolute("HOME").map(|home| home.join(".cache")))
-        .ok_or_else(|| {
-            "neither XDG_CACHE_HOME nor HOME is an absolute path: set one of them".into()
-        })
+        .context("neither XDG_CACHE_HOME nor HOME is an absolute path: set one of them")
 }
 
 /// Takes an exclusive file lock, so that two runs do not build the same library concurrently. The
 /// kernel releases the lock when its holder exits, even after a crash.
-pub fn lock(path: &Path) -> Result<File, String> {
+pub fn lock(path: &Path) -> anyhow::Result<File> {
     let file = File::create(path).map_err(error_at(path.display()))?;
     match file.try_lock() {
         Ok(()) => {}
@@ -39,7 +39,7 @@ pub fn lock(path: &Path) -> Result<File, String> {
 }
 
 /// Writes a manifest beside the library, with `description` and the library's size and checksum.
-pub fn write_manifest(directory: &Path, description: &str) -> Result<(), String> {
+pub fn write_manifest(directory: &Path, description: &str) -> anyhow::Result<()> {
     let archive = directory.join("librocksdb.a");
     let bytes = fs::read(&archive).map_err(error_at(archive.display()))?;
     let manifest = directory.join("manifest");

@@ -13,8 +13,11 @@ mod units;
 
 use std::fmt::Display;
 use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, bail};
 
 use units::Compiler;
 
@@ -30,7 +33,7 @@ pub struct Library {
 
 impl Library {
     /// `source` is the directory of the `librocksdb-sys` crate.
-    pub fn new(source: PathBuf) -> Result<Self, String> {
+    pub fn new(source: PathBuf) -> anyhow::Result<Self> {
         let home = cache::cache_home()?.join("aegis-updates").join("rocksdb");
         let compiler = Compiler::detect()?;
         Ok(Self {
@@ -48,7 +51,7 @@ impl Library {
     }
 
     /// Builds the library unless an intact copy is cached.
-    pub fn ensure_built(&self) -> Result<(), String> {
+    pub fn ensure_built(&self) -> anyhow::Result<()> {
         let directory = self.directory();
         if cache::is_intact(&directory) {
             return Ok(());
@@ -64,13 +67,13 @@ impl Library {
 }
 
 /// Reads the version from a published manifest, in which `[package]` is the first table.
-fn crate_version(source: &Path) -> Result<String, String> {
+fn crate_version(source: &Path) -> anyhow::Result<String> {
     let path = source.join("Cargo.toml");
     let manifest = fs::read_to_string(&path).map_err(error_at(path.display()))?;
     let version = manifest
         .lines()
         .find_map(|line| line.strip_prefix("version = "));
-    let version = version.ok_or_else(|| format!("{} has no version", path.display()))?;
+    let version = version.with_context(|| format!("{} has no version", path.display()))?;
     Ok(version.trim_matches('"').to_owned())
 }
 
@@ -83,7 +86,7 @@ fn cache_key(crate_version: &str, compiler: &Compiler) -> String {
 /// complete.
 ///
 /// An interrupted build resumes: an object file gets its final name only when it is complete.
-fn build(library: &Library, directory: &Path) -> Result<(), String> {
+fn build(library: &Library, directory: &Path) -> anyhow::Result<()> {
     let Library {
         source, compiler, ..
     } = library;
@@ -131,15 +134,15 @@ fn build(library: &Library, directory: &Path) -> Result<(), String> {
     Ok(())
 }
 
-fn error_at<E: Display>(location: impl Display) -> impl FnOnce(E) -> String {
-    move |error| format!("{location}: {error}")
+fn error_at(location: impl Display) -> impl FnOnce(io::Error) -> anyhow::Error {
+    move |error| anyhow::Error::new(error).context(location.to_string())
 }
 
-fn capture_stdout(command: &mut Command) -> Result<String, String> {
+fn capture_stdout(command: &mut Command) -> anyhow::Result<String> {
     let output = command.stderr(Stdio::inherit()).output();
     let output = output.map_err(error_at(format!("{command:?}")))?;
     if !output.status.success() {
-        return Err(format!("failed with {}: {command:?}", output.status));
+        bail!("failed with {}: {command:?}", output.status);
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

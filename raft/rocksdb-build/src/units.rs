@@ -5,6 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
+use anyhow::bail;
+
 use crate::{capture_stdout, error_at};
 
 /// With six units, each compiler process needs about 2.1 GB. Fewer, larger units would need more.
@@ -56,7 +58,7 @@ pub struct Compiler {
 }
 
 impl Compiler {
-    pub fn detect() -> Result<Self, String> {
+    pub fn detect() -> anyhow::Result<Self> {
         let program = std::env::var("CXX").unwrap_or_else(|_| "c++".to_owned());
         let query = |flags: &[&str]| capture_stdout(Command::new(&program).args(flags));
         let line = query(&["--version"])?
@@ -87,7 +89,7 @@ pub fn recipe(compiler: &Compiler) -> String {
 /// Each unit includes consecutive files from the crate's list, because they share most headers. In
 /// the current version, names in anonymous namespaces do not clash within a unit. If they do in a
 /// later version, the compiler reports it.
-pub fn write(source: &Path, staging_dir: &Path) -> Result<Vec<PathBuf>, String> {
+pub fn write(source: &Path, staging_dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let list = source.join("rocksdb_lib_sources.txt");
     let text = fs::read_to_string(&list).map_err(error_at(list.display()))?;
     let files = sources(&text);
@@ -149,7 +151,7 @@ pub fn compile(
     compiler: &Compiler,
     units: &[PathBuf],
     jobs: usize,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let mut waiting = units
         .iter()
         .filter(|unit| !unit.with_extension("o").exists());
@@ -174,7 +176,7 @@ pub fn compile(
     result.map_err(|failure| kill_jobs(running, failure))
 }
 
-fn start_job(source: &Path, compiler: &Compiler, unit: &Path) -> Result<Job, String> {
+fn start_job(source: &Path, compiler: &Compiler, unit: &Path) -> anyhow::Result<Job> {
     eprintln!("rocksdb: {} {}", compiler.program, unit.display());
     let part = unit.with_extension("part");
     let includes = INCLUDES.iter().map(|path| source.join(path));
@@ -194,17 +196,17 @@ fn start_job(source: &Path, compiler: &Compiler, unit: &Path) -> Result<Job, Str
     })
 }
 
-fn finish_job(mut job: Job) -> Result<(), String> {
+fn finish_job(mut job: Job) -> anyhow::Result<()> {
     let status = job.child.wait().map_err(error_at(&job.command_line))?;
     if !status.success() {
-        return Err(format!("failed with {status}: {}", job.command_line));
+        bail!("failed with {status}: {}", job.command_line);
     }
     fs::rename(&job.partial_object, &job.object).map_err(error_at(job.object.display()))
 }
 
 /// Kills the running compilers and returns `failure`. Otherwise they could write into the next
 /// run's directory.
-fn kill_jobs(running: Vec<Job>, failure: String) -> String {
+fn kill_jobs(running: Vec<Job>, failure: anyhow::Error) -> anyhow::Error {
     for mut job in running {
         let _ = job.child.kill();
         let _ = job.child.wait();

@@ -187,8 +187,8 @@ impl Member {
         disk.map(|disk| disk.quorum_evidence()).unwrap_or_default()
     }
 
-    /// Returns up to `limit` rows of the journal (the application's audit log) with `from <= key <
-    /// to`, in ascending key order or, if `backwards`, descending.
+    /// Returns up to `limit` rows of the journal with `from <= key < to`, in ascending key order
+    /// or, if `backwards`, descending.
     pub fn journal(
         &self,
         from: &[u8],

@@ -58,7 +58,7 @@ impl Member {
                 node: self.0.id,
             });
         }
-        // Hand the entry to the Raft core (openraft's main task).
+        // Hand the entry to the Raft core.
         match timeout_at(deadline, write).await {
             Ok(Ok(())) => {}
             // The core may have written the entry before it stopped or timed out.

@@ -1,6 +1,5 @@
 //! Starts a Raft member: validates the settings, restores the application's state, and starts the
-//! Raft core (openraft's main task), the listener and the background tasks. It also initializes a
-//! new cluster.
+//! Raft core, the listener and the background tasks. It also initializes a new cluster.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -5,6 +5,7 @@ use std::future::pending;
 use std::io;
 use std::sync::Arc;
 
+use anyhow::Context as _;
 use rustls::ClientConfig;
 use rustls::server::danger::ClientCertVerifier;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
@@ -51,17 +52,17 @@ impl Connector {
     pub(super) async fn connect(
         &self,
         address: &str,
-    ) -> Result<(Channel, Option<CertIdentity>), String> {
-        let describe_error = |error: io::Error| format!("{address}: {error}");
-        let stream = TcpStream::connect(address).await.map_err(describe_error)?;
-        stream.set_nodelay(true).map_err(describe_error)?;
+    ) -> anyhow::Result<(Channel, Option<CertIdentity>)> {
+        let at = || address.to_owned();
+        let stream = TcpStream::connect(address).await.with_context(at)?;
+        stream.set_nodelay(true).with_context(at)?;
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host
             .trim_start_matches('[')
             .trim_end_matches(']')
             .to_owned();
-        let name = ServerName::try_from(host).map_err(|error| format!("{address}: {error}"))?;
-        let stream = self.0.connect(name, stream).await.map_err(describe_error)?;
+        let name = ServerName::try_from(host).with_context(at)?;
+        let stream = self.0.connect(name, stream).await.with_context(at)?;
         let (_, session) = stream.get_ref();
         let chain = session.peer_certificates();
         let identity = chain

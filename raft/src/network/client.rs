@@ -73,7 +73,7 @@ pub(crate) struct Network {
     pub(super) disk: Weak<Disk>,
 }
 
-/// Sends RPCs to one member over one lane (a connection pool for one kind of traffic).
+/// Sends RPCs to one member over one lane.
 pub(crate) struct PeerLink {
     network: Network,
     to: u64,

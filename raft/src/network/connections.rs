@@ -5,11 +5,11 @@
 //! request might never complete.
 
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::client::conn::http1::{SendRequest, handshake};
@@ -124,7 +124,7 @@ struct LanePool {
 }
 
 /// The outcome of a connection attempt, or `None` while it is in progress.
-type Attempt = Option<Result<(), String>>;
+type Attempt = Option<Result<(), Arc<anyhow::Error>>>;
 
 impl Connections {
     pub(super) fn new(
@@ -277,7 +277,9 @@ impl Connections {
             .await
             .map_err(|_| cancelled())?
             .clone();
-        outcome.unwrap_or(Ok(())).map_err(CallError::NotSent)
+        outcome
+            .unwrap_or(Ok(()))
+            .map_err(|error| CallError::NotSent(format!("{error:#}")))
     }
 
     /// Returns the connection attempt in progress, or starts one.
@@ -299,7 +301,7 @@ impl Connections {
             let outcome = connections.dial(to, &address).await;
             let outcome = connections.end_attempt(to, lane, &address, outcome);
             // The connection stays in the pool even if all waiters have timed out.
-            let _ = outcome_sender.send(Some(outcome));
+            let _ = outcome_sender.send(Some(outcome.map_err(Arc::new)));
         });
         attempt
     }
@@ -310,23 +312,23 @@ impl Connections {
         to: u64,
         lane: Lane,
         address: &str,
-        outcome: Result<Connection, String>,
-    ) -> Result<(), String> {
+        outcome: anyhow::Result<Connection>,
+    ) -> anyhow::Result<()> {
         let current_address = self.address(to);
         let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
         let pool = pools.entry((to, lane)).or_default();
         pool.connecting = None;
         let connection = outcome?;
         if current_address.as_deref() != Some(address) {
-            return Err(format!("member {to} is no longer at {address}"));
+            bail!("member {to} is no longer at {address}");
         }
         pool.idle.push(connection);
         Ok(())
     }
 
     /// Opens a connection, and checks that the peer's certificate is that of member `to`.
-    async fn dial(&self, to: u64, address: &str) -> Result<Connection, String> {
-        with_connect_timeout(CONNECT_TIMEOUT, address, async {
+    async fn dial(&self, to: u64, address: &str) -> anyhow::Result<Connection> {
+        timeout(CONNECT_TIMEOUT, async {
             let connector = self.connectors().current.clone();
             let (stream, presented) = connector.connect(address).await?;
             let expected = CertIdentity {
@@ -341,12 +343,13 @@ impl Connections {
                 let presented = presented.map_or("an unidentified peer".to_owned(), |presented| {
                     presented.to_string()
                 });
-                return Err(format!("{address} is {presented}, not {expected}"));
+                bail!("{address} is {presented}, not {expected}");
             }
             let http = http_handshake(stream).await?;
-            Ok(Connection { http, connector })
+            anyhow::Ok(Connection { http, connector })
         })
         .await
+        .map_err(|_| anyhow!("{address}: connection timed out after {CONNECT_TIMEOUT:?}"))?
     }
 
     /// Returns whether connections to member `to` are refused. A running host refuses them
@@ -372,22 +375,12 @@ impl Connection {
 }
 
 /// Performs the HTTP/1.1 client handshake on `stream`.
-pub(super) async fn http_handshake(stream: Channel) -> Result<SendRequest<Full<Bytes>>, String> {
-    let result = handshake(TokioIo::new(stream)).await;
-    let (sender, connection) = result.map_err(|error| error.to_string())?;
+pub(super) async fn http_handshake(stream: Channel) -> anyhow::Result<SendRequest<Full<Bytes>>> {
+    let (sender, connection) = handshake(TokioIo::new(stream)).await?;
     // The task exits when the sender is dropped or the peer closes. Errors surface through the
     // sender.
     tokio::spawn(connection);
     Ok(sender)
-}
-
-async fn with_connect_timeout<T>(
-    limit: Duration,
-    address: &str,
-    work: impl Future<Output = Result<T, String>>,
-) -> Result<T, String> {
-    let timed_out = || Err(format!("{address}: connection timed out after {limit:?}"));
-    timeout(limit, work).await.unwrap_or_else(|_| timed_out())
 }
 
 #[cfg(test)]

@@ -2,7 +2,6 @@
 //! connection at a time. It enforces each call's timeout and applies injected faults in tests.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,7 +30,7 @@ const CONNECT_BACK_TIMEOUT: Duration = Duration::from_millis(100);
 const LATE_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends requests to other members. Credential and address methods delegate to `Connections`, the
-/// connection pool, which keeps separate connections for each `Lane` (class of traffic).
+/// connection pool, which keeps separate connections for each `Lane`.
 pub(crate) struct Dialer {
     connections: Arc<Connections>,
     faults: Option<Arc<dyn Faults>>,
@@ -39,15 +38,19 @@ pub(crate) struct Dialer {
 }
 
 /// Why a call returned no response.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum CallError {
+    #[error("the member's address is unknown")]
     NoAddress,
     /// The request was not sent. `PeerLink::post` also uses this for a response with an error
     /// status.
+    #[error("{0}")]
     NotSent(String),
     /// The request may have been sent.
+    #[error("{0}")]
     NoResponse(String),
     /// The call timed out, and the request may have been sent.
+    #[error("the request timed out")]
     TimedOut,
 }
 
@@ -271,15 +274,3 @@ async fn exchange(
         }
     }
 }
-
-impl fmt::Display for CallError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoAddress => f.write_str("the member's address is unknown"),
-            Self::NotSent(reason) | Self::NoResponse(reason) => f.write_str(reason),
-            Self::TimedOut => f.write_str("the request timed out"),
-        }
-    }
-}
-
-impl std::error::Error for CallError {}

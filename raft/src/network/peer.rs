@@ -67,13 +67,16 @@ impl PeerClient {
 }
 
 /// Why a request to another member got no response.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
     /// No address is known for this member id.
+    #[error("the address of member {0} is unknown")]
     Unknown(u64),
     /// The request did not reach the member.
+    #[error("member {to} is unreachable: {reason}")]
     NotSent { to: u64, reason: String },
     /// The request may have reached the member.
+    #[error("member {to} did not respond: {reason}")]
     NoResponse { to: u64, reason: String },
 }
 
@@ -88,8 +91,9 @@ pub async fn request_join(
     let tls = tls::join_config(fingerprint).map_err(|pki::Error(reason)| JoinError(reason))?;
     let exchange = async {
         let connector = Connector::new(None, tls);
-        let (stream, _) = connector.connect(address).await.map_err(JoinError)?;
-        let mut connection = http_handshake(stream).await.map_err(JoinError)?;
+        let not_sent = |error: anyhow::Error| JoinError(format!("{error:#}"));
+        let (stream, _) = connector.connect(address).await.map_err(not_sent)?;
+        let mut connection = http_handshake(stream).await.map_err(not_sent)?;
         let failed = |error: &dyn fmt::Display| JoinError(format!("{address}: {error}"));
         let response = connection
             .send_request(request.map(Full::new))
@@ -140,24 +144,6 @@ pub async fn accepts_as_member(
 }
 
 /// The join request failed, or the member's CA does not match the token.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the join request failed: {0}")]
 pub struct JoinError(pub String);
-
-impl fmt::Display for PeerError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unknown(to) => write!(f, "the address of member {to} is unknown"),
-            Self::NotSent { to, reason } => write!(f, "member {to} is unreachable: {reason}"),
-            Self::NoResponse { to, reason } => write!(f, "member {to} did not respond: {reason}"),
-        }
-    }
-}
-
-impl fmt::Display for JoinError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the join request failed: {}", self.0)
-    }
-}
-
-impl std::error::Error for PeerError {}
-impl std::error::Error for JoinError {}

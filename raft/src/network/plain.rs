@@ -8,6 +8,7 @@ use std::future::pending;
 use std::io;
 use std::sync::Arc;
 
+use anyhow::Context as _;
 use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -37,13 +38,13 @@ impl Connector {
     pub(super) async fn connect(
         &self,
         address: &str,
-    ) -> Result<(Channel, Option<CertIdentity>), String> {
-        let failed = |error: io::Error| format!("{address}: {error}");
-        let mut stream = TcpStream::connect(address).await.map_err(failed)?;
+    ) -> anyhow::Result<(Channel, Option<CertIdentity>)> {
+        let at = || address.to_owned();
+        let mut stream = TcpStream::connect(address).await.with_context(at)?;
         write_identity(&mut stream, self.0.as_ref())
             .await
-            .map_err(failed)?;
-        let peer = read_identity(&mut stream).await.map_err(failed)?;
+            .with_context(at)?;
+        let peer = read_identity(&mut stream).await.with_context(at)?;
         Ok((stream, peer))
     }
 }

@@ -1,5 +1,5 @@
 //! Handlers for the Raft requests under `/raft/`. They decode each request and pass it to the Raft
-//! core (openraft's main task) or the store.
+//! core or the store.
 //!
 //! A member may act only on its own behalf: the vote in a request must name the authenticated
 //! sender.

@@ -71,7 +71,8 @@ pub struct Request {
 }
 
 /// A failure to create, read or write a certificate or key.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct Error(pub String);
 
 impl Authority {
@@ -344,14 +345,6 @@ fn subject_names(cluster: &str, member: u64, hosts: &[String]) -> Result<Vec<San
 fn failed<E: fmt::Display>(action: &'static str) -> impl Fn(E) -> Error {
     move |error| Error(format!("failed to {action}: {error}"))
 }
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Error {}
 
 impl fmt::Debug for Authority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -40,64 +40,29 @@ pub enum Presence {
 }
 
 /// Why a store was not opened.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The store must exist, but is missing or empty.
+    #[error("the Raft store of {expected} is missing from {}; a member that lost its store cannot reuse its ID. Run `aegis-updates cluster remove NODE` on another member, then join this host again", .dir.display())]
     Empty { dir: PathBuf, expected: Identity },
     /// The store belongs to another member, cluster or incarnation.
+    #[error("{} contains the Raft store of {found}, expected {expected}; configure the daemon with its own data directory", .dir.display())]
     Foreign {
         dir: PathBuf,
         expected: Identity,
         found: Identity,
     },
     /// A newer version wrote the store.
+    #[error("{} was written by a newer version (store format {found}; this version supports up to {supported}); start the newer daemon", .dir.display())]
     NewerFormat {
         dir: PathBuf,
         found: u32,
         supported: u32,
     },
     /// The store is corrupt or locked by another process, or an I/O error occurred.
+    #[error("failed to open the Raft store in {}: {reason}", .dir.display())]
     Unreadable { dir: PathBuf, reason: String },
 }
-
-impl fmt::Display for OpenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Empty { dir, expected } => write!(
-                f,
-                "the Raft store of {expected} is missing from {}; a member that lost its store cannot reuse its ID. Run `aegis-updates cluster remove NODE` on another member, then join this host again",
-                dir.display()
-            ),
-            Self::Foreign {
-                dir,
-                expected,
-                found,
-            } => {
-                write!(
-                    f,
-                    "{} contains the Raft store of {found}, expected {expected}; configure the daemon with its own data directory",
-                    dir.display()
-                )
-            }
-            Self::NewerFormat {
-                dir,
-                found,
-                supported,
-            } => write!(
-                f,
-                "{} was written by a newer version (store format {found}; this version supports up to {supported}); start the newer daemon",
-                dir.display()
-            ),
-            Self::Unreadable { dir, reason } => write!(
-                f,
-                "failed to open the Raft store in {}: {reason}",
-                dir.display()
-            ),
-        }
-    }
-}
-
-impl std::error::Error for OpenError {}
 
 impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

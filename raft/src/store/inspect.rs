@@ -5,6 +5,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use anyhow::Context as _;
 use rocksdb::{DB, DBRecoveryMode, IteratorMode, Options};
 
 use super::columns::{JOURNAL, LOG, META, STATE, key};
@@ -87,7 +88,7 @@ fn verify_once(dir: &Path) -> Result<Option<Identity>, DamagedFile> {
             let reason = "the store is empty, so this file or the write-ahead log was truncated";
             return Err(damaged(manifest, reason));
         }
-        Err(reason) => reason,
+        Err(error) => format!("{error:#}"),
     };
     // RocksDB's errors name a table file, but not a write-ahead log.
     let table = reason
@@ -127,27 +128,25 @@ fn check_installation(dir: &Path, pointer: &SnapshotPointer) -> Result<(), Damag
 fn read_all(
     path: &Path,
     mode: DBRecoveryMode,
-) -> Result<(Option<Identity>, Option<SnapshotPointer>), String> {
+) -> anyhow::Result<(Option<Identity>, Option<SnapshotPointer>)> {
     let mut options = Options::default();
     options.set_paranoid_checks(true);
     options.set_wal_recovery_mode(mode);
     let db = DB::open_cf_for_read_only(&options, path, COLUMNS, false)?;
     for name in COLUMNS {
-        let column = db.cf_handle(name).ok_or("a column family is missing")?;
+        let column = db.cf_handle(name).context("a column family is missing")?;
         for row in db.iterator_cf(column, IteratorMode::Start) {
             row?;
         }
     }
-    let meta = db.cf_handle(META).ok_or("a column family is missing")?;
+    let meta = db.cf_handle(META).context("a column family is missing")?;
     let owner = db.get_cf(meta, key::IDENTITY)?;
     let owner = owner.map(|bytes| decode("identity", &bytes)).transpose();
     let installing = db.get_cf(meta, key::INSTALLING)?;
     let installing = installing
         .map(|bytes| decode("snapshot", &bytes))
         .transpose();
-    owner
-        .and_then(|owner| Ok((owner, installing?)))
-        .map_err(|error| error.to_string())
+    Ok((owner?, installing?))
 }
 
 fn write_ahead_logs(db: &Path) -> Vec<PathBuf> {

@@ -1,8 +1,7 @@
 //! A member's persistent storage: one RocksDB database, and Raft snapshot files beside it.
 //!
 //! The database has column families for the Raft log, the metadata, the application's state and its
-//! journal (an append-only audit log). They share one write-ahead log (WAL), so a batch that spans
-//! several of them is atomic.
+//! journal. They share one write-ahead log (WAL), so a batch that spans several of them is atomic.
 //!
 //! `Store` opens the directory. `log` and `state` implement openraft's storage traits on top of the
 //! shared `Disk`, and `wal` syncs their writes. `reports` detects a store that was restored from an

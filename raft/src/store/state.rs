@@ -2,10 +2,10 @@
 //! writes the changed rows atomically with `last_applied`. It also starts building and installing
 //! Raft snapshots. openraft calls it from one task.
 //!
-//! During a burst of entries only the journal (the application's audit log) is written immediately,
-//! because the next entries are likely to change the same state rows again. A member that crashes
-//! then restarts from an older state, as it would after a power loss. Applying the remaining
-//! entries again produces the same journal rows.
+//! During a burst of entries only the journal is written immediately, because the next entries are
+//! likely to change the same state rows again. A member that crashes then restarts from an older
+//! state, as it would after a power loss. Applying the remaining entries again produces the same
+//! journal rows.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -2,8 +2,8 @@
 //! failures, leadership transfer, Raft snapshots, membership changes and idle-time tracking.
 //!
 //! `TestCluster::form` starts members 1 to N with member 1 (`hosts[0]`) as the leader. They run a
-//! key-value application that stores `put(key, value)` as `=value` and adds a row to its journal
-//! (an audit log). An *opening* entry is the application's first entry of a term.
+//! key-value application that stores `put(key, value)` as `=value` and adds a row to its journal.
+//! An *opening* entry is the application's first entry of a term.
 
 use std::time::Duration;
 

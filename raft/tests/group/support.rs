@@ -47,9 +47,9 @@ pub struct KvState {
     pub restores: usize,
 }
 
-/// The test application. A payload `key=value` sets a key, is appended to the journal (the audit
-/// log) and returns the previous value. The stored value includes the `=`. The key `panic` makes
-/// the application panic.
+/// The test application. A payload `key=value` sets a key, is appended to the journal and returns
+/// the previous value. The stored value includes the `=`. The key `panic` makes the application
+/// panic.
 #[derive(Clone, Default)]
 pub struct KvApplication(pub Arc<Mutex<KvState>>);
 

@@ -36,6 +36,7 @@ use aegis_updates_server::config::{Config, LogFormat};
 use aegis_updates_server::daemon::adopt::AdoptOptions;
 use aegis_updates_server::daemon::recover::Survivor;
 use aegis_updates_server::daemon::{Error, Options, bootstrap as setup, host, serve as daemon};
+use anyhow::{Context as _, anyhow};
 pub use bootstrap::join;
 pub use compat::{init, run_database};
 use tracing_subscriber::EnvFilter;
@@ -251,13 +252,13 @@ async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
 }
 
 /// Loads an existing certificate authority (CA) from its certificate and key files.
-fn load_authority((certificate, key): (PathBuf, PathBuf)) -> Result<Authority, String> {
+fn load_authority((certificate, key): (PathBuf, PathBuf)) -> anyhow::Result<Authority> {
     let read = |path: &Path| {
         let text = aegis_updates_host::storage::files::read_pem(path);
-        text.map_err(|error| format!("failed to read {}: {error}", path.display()))
+        text.with_context(|| format!("failed to read {}", path.display()))
     };
-    let authority = Authority::import(&read(&certificate)?, &read(&key)?, setup::wall_now());
-    authority.map_err(|error| error.to_string())
+    let (certificate, key) = (read(&certificate)?, read(&key)?);
+    Ok(Authority::import(&certificate, &key, setup::wall_now())?)
 }
 
 /// Runs `cluster recover`, which makes this host the cluster's only voter after a permanent loss of
@@ -304,7 +305,7 @@ fn recover(path: &Path, globals: &Globals) -> Exit {
     if let Err(message) = survivor.recover() {
         return fail(
             Exit::Storage,
-            format!("recovery did not finish: {message}; it is safe to run this command again"),
+            format!("recovery did not finish: {message:#}; it is safe to run this command again"),
         );
     }
     let start = start_command(path, "start");
@@ -378,13 +379,13 @@ fn ticket(path: &Path) -> Result<JoinTicket, Exit> {
 /// and `log.filter` can override this.
 const OPENRAFT_FILTER: &str = "openraft=error";
 
-fn init_logging(config: &Config) -> Result<(), String> {
+fn init_logging(config: &Config) -> anyhow::Result<()> {
     let filter = format!(
         "{OPENRAFT_FILTER},{}",
         compat::log_filter(&config.log.filter)
     );
     let filter =
-        EnvFilter::try_new(filter).map_err(|error| format!("invalid log.filter: {error}"))?;
+        EnvFilter::try_new(filter).map_err(|error| anyhow!("invalid log.filter: {error}"))?;
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr);
@@ -394,12 +395,12 @@ fn init_logging(config: &Config) -> Result<(), String> {
         LogFormat::Text => subscriber.with_ansi(is_terminal).try_init(),
         LogFormat::Auto | LogFormat::Json => subscriber.json().try_init(),
     };
-    initialized.map_err(|error| format!("failed to initialize logging: {error}"))
+    initialized.map_err(|error| anyhow!("failed to initialize logging: {error}"))
 }
 
-/// Prints the error and returns `exit`.
+/// Prints the error with its causes, and returns `exit`.
 fn fail(exit: Exit, message: impl Display) -> Exit {
-    term::error(message);
+    term::error(format_args!("{message:#}"));
     exit
 }
 

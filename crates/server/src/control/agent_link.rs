@@ -1,9 +1,8 @@
 //! Connects the host agent, which manages the local database, to the Raft member in the same
 //! daemon, by implementing `ClusterLink`.
 //!
-//! The agent reads its node's intent (desired state) through it, and fetches releases from other
-//! members. It also sends the leader reports, health samples and requests for permits (short leases
-//! to drain, restart or start the database).
+//! The agent reads its node's intent through it, and fetches releases from other members. It also
+//! sends the leader reports, health samples and requests for permits.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -31,6 +30,7 @@ use aegis_updates_host::adapter::Peer;
 use aegis_updates_host::agent::cluster_link::{ClusterLink, ProposalError};
 use aegis_updates_host::binary::fetch::peer_fetch;
 use aegis_updates_host::binary::fetch::peer_fetch::Piece;
+use anyhow::Context as _;
 use futures_util::TryFutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
@@ -199,14 +199,14 @@ impl ClusterLink for AgentLink {
         node_name: &NodeName,
         sha256: Digest,
         offset: u64,
-    ) -> BoxFuture<'_, Result<Piece, String>> {
+    ) -> BoxFuture<'_, anyhow::Result<Piece>> {
         let replica = self.member_service.replica();
         let member = replica.state().nodes.get(node_name).map(|node| node.member);
         let not_a_member = format!("{node_name} is no longer a member of the cluster");
         Box::pin(async move {
             let peers = replica.member().peer_client();
             let request = ChunkRequest { sha256, offset };
-            client::fetch_chunk(&peers, member.ok_or(not_a_member)?, &request).await
+            Ok(client::fetch_chunk(&peers, member.context(not_a_member)?, &request).await?)
         })
     }
 

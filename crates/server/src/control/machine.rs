@@ -2,8 +2,8 @@
 //! crate's `Application` trait.
 //!
 //! It decodes each committed entry, applies it, converts the changes to storage rows, and publishes
-//! the new state to readers. This file also defines the encoding of submissions (proposed commands)
-//! and of their replies.
+//! the new state to readers. This file also defines the encoding of submissions and of their
+//! replies.
 //!
 //! A state snapshot is a digest of the operator-managed state, signed by a majority. It starts with
 //! an entry that raises a write fence, which blocks changes to that state. This file captures the
@@ -24,6 +24,7 @@ use aegis_updates_raft::application::{
     Application, Applied, Column, EntryContext, EntryKind, RestoreError, Row, StoredRow,
 };
 use aegis_updates_raft::fatal::Fatal;
+use anyhow::anyhow;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -224,7 +225,7 @@ impl Application for StateMachine {
         let state = Arc::make_mut(&mut published);
         let pruned = state.head.journal.pruned;
         let mut reply = Vec::new();
-        // Apply the entry. `facts` are the journal (audit log) records that it produces.
+        // Apply the entry. `facts` are the journal records that it produces.
         let facts = match &entry.kind {
             EntryKind::FirstOfTerm => {
                 apply::apply_first_of_term(state, position);
@@ -240,14 +241,14 @@ impl Application for StateMachine {
                 let applied = apply_payload(state, position, payload);
                 // Stop at an unsupported cluster version, or this member's state could diverge.
                 let supported = version::Supported::THIS_BUILD.check(state.head.version);
-                let supported = supported.map_err(|error| error.to_string());
+                let supported = supported.map_err(anyhow::Error::from);
                 match applied.and_then(|applied| supported.map(|()| applied)) {
                     Ok((result, facts)) => {
                         reply = encode_reply(&result);
                         facts
                     }
                     Err(why) => {
-                        self.fatal.trip(format!("entry {}: {why}", entry.index));
+                        self.fatal.trip(format!("entry {}: {why:#}", entry.index));
                         return Applied::default();
                     }
                 }
@@ -316,7 +317,7 @@ fn apply_payload(
     state: &mut State,
     position: Position,
     payload: &[u8],
-) -> Result<(Result<Reply, Refusal>, Vec<Record>), String> {
+) -> anyhow::Result<(Result<Reply, Refusal>, Vec<Record>)> {
     if payload.is_empty() {
         // No version can decode an empty entry, so every member applies it as a no-op.
         apply::apply_first_of_term(state, position);
@@ -350,9 +351,9 @@ pub fn encode_submission(submission: &Submission) -> Result<Vec<u8>, rmp_serde::
 
 /// Decodes the payload of a log entry. A daemon can decode every entry that it proposes, so a
 /// failure means that a newer daemon wrote it.
-pub fn decode_submission(payload: &[u8]) -> Result<Submission, String> {
+pub fn decode_submission(payload: &[u8]) -> anyhow::Result<Submission> {
     let unrecognized = |why: String| {
-        format!("this daemon does not recognize the entry ({why}); start the newer daemon")
+        anyhow!("this daemon does not recognize the entry ({why}); start the newer daemon")
     };
     match payload.split_first() {
         Some((&LAYOUT, body)) => msgpack::decode(body)
@@ -372,8 +373,8 @@ fn encode_reply(result: &Result<Reply, Refusal>) -> Vec<u8> {
 }
 
 /// Decodes the reply that `StateMachine` returned for an entry.
-pub fn decode_reply(bytes: &[u8]) -> Result<Result<Reply, Refusal>, String> {
-    msgpack::decode(bytes).map_err(|error| format!("failed to decode a reply: {error}"))
+pub fn decode_reply(bytes: &[u8]) -> Result<Result<Reply, Refusal>, rmp_serde::decode::Error> {
+    msgpack::decode(bytes)
 }
 
 #[cfg(test)]
@@ -500,7 +501,7 @@ mod tests {
         newer["command"]["Tick"]["beat"] = json!(3);
         let mut bytes = vec![LAYOUT];
         rmp_serde::encode::write_named(&mut bytes, &newer).unwrap();
-        assert_eq!(decode_submission(&bytes).as_ref(), Ok(&known));
+        assert_eq!(decode_submission(&bytes).unwrap(), known);
     }
 
     #[test]

@@ -36,8 +36,8 @@ const DEBOUNCE: Duration = Duration::from_millis(10);
 /// While a plan is active, the pause is this multiple of the last iteration's duration, up to
 /// `DEBOUNCE`.
 const PAUSE_FACTOR: u32 = 10;
-/// How long to wait for a handoff (a leadership transfer). openraft cannot abort one, but it
-/// resolves within a few election timeouts.
+/// How long to wait for a handoff. openraft cannot abort one, but it resolves within a few election
+/// timeouts.
 pub(crate) const HANDOFF_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -39,7 +39,7 @@ pub async fn watch(
         }
         last_poll = Instant::now();
         let outcome = refresh_metadata(&service).await;
-        let why = outcome.err();
+        let why = outcome.err().map(|error| format!("{error:#}"));
         if let Some(why) = why.as_ref().filter(|_| why != last_error) {
             tracing::warn!(%why, "failed to read the release repository");
         }
@@ -48,7 +48,7 @@ pub async fn watch(
 }
 
 /// On the leader, downloads the repository's metadata and commits it if its versions have changed.
-async fn refresh_metadata(service: &MemberService) -> Result<(), String> {
+async fn refresh_metadata(service: &MemberService) -> anyhow::Result<()> {
     let replica = service.replica();
     let repository = replica.state().repositories.get(&()).cloned();
     let Some(repository) = repository.filter(|_| replica.opened_term().is_some()) else {
@@ -57,12 +57,11 @@ async fn refresh_metadata(service: &MemberService) -> Result<(), String> {
     let versions = repository.metadata.versions;
     let metadata = service
         .read_repository(repository, MetadataSource::Origin)
-        .await
-        .map_err(|error| error.to_string())?
+        .await?
         .metadata;
     if metadata.versions == versions {
         return Ok(());
     }
     let submitted = service.submit(replica.member_request(UpdateMetadata { metadata }.into()));
-    submitted.await.map(drop).map_err(|error| error.to_string())
+    submitted.await.map(drop).map_err(anyhow::Error::msg)
 }

@@ -463,8 +463,8 @@ impl Replica {
         };
         let backwards = order == Order::Newest;
         let rows = self.0.member.journal(&from, &to, limit, backwards)?;
-        // A record's event (its "fact") may be in an older stored format, so fall back to the
-        // migration's parser.
+        // A record's event may be in an older stored format, so fall back to the migration's
+        // parser.
         let records = rows.into_iter().map(|(_, row)| {
             let stored: Record<Value> = serde_json::from_slice(&row)?;
             stored

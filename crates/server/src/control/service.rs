@@ -2,8 +2,8 @@
 //! their signatures.
 //!
 //! Each trait covers one concern, and `Service` combines them. They keep HTTP out of the control
-//! plane, and Raft out of the HTTP handlers. `MemberService` implements all of them. Any member (a
-//! daemon in its Raft role) can serve any call, and every call is bounded by the member's timeouts.
+//! plane, and Raft out of the HTTP handlers. `MemberService` implements all of them. Any member can
+//! serve any call, and every call is bounded by the member's timeouts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -185,13 +185,13 @@ pub trait HostService {
         &self,
         member: MemberId,
         lines: usize,
-    ) -> BoxFuture<'_, Result<Vec<String>, String>>;
+    ) -> BoxFuture<'_, anyhow::Result<Vec<String>>>;
 
     /// Lists the data-directory copies on a member's host.
-    fn copies(&self, member: MemberId) -> BoxFuture<'_, Result<Vec<CopyInfo>, String>>;
+    fn copies(&self, member: MemberId) -> BoxFuture<'_, anyhow::Result<Vec<CopyInfo>>>;
 
     /// Deletes a data-directory copy on a member's host.
-    fn delete_copy(&self, member: MemberId, copy: CopyId) -> BoxFuture<'_, Result<(), String>>;
+    fn delete_copy(&self, member: MemberId, copy: CopyId) -> BoxFuture<'_, anyhow::Result<()>>;
 
     /// Returns the local host's latest health sample.
     fn local_host_view(&self) -> HostView;
@@ -200,14 +200,14 @@ pub trait HostService {
 /// Resolves the digests of release files, and stores and serves those files on the local host.
 pub trait ArtifactService {
     /// Looks up the digest of the file at `url` in the checksum file beside it.
-    fn published_digest(&self, url: String) -> BoxFuture<'_, Result<Digest, String>>;
+    fn published_digest(&self, url: String) -> BoxFuture<'_, anyhow::Result<Digest>>;
 
     /// Downloads an archive and returns the digest of the database binary in it. Returns `None` if
     /// the download is still running, in which case the caller should retry.
     fn binary_digest_in_archive(
         &self,
         request: InspectRequest,
-    ) -> BoxFuture<'_, Result<Option<Digest>, String>>;
+    ) -> BoxFuture<'_, anyhow::Result<Option<Digest>>>;
 
     /// Stores an uploaded release on this host, where other members can fetch it. Returns the
     /// digest of its binary.
@@ -215,7 +215,7 @@ pub trait ArtifactService {
         &self,
         sha256: Digest,
         upload: Upload,
-    ) -> BoxFuture<'_, Result<Digest, String>>;
+    ) -> BoxFuture<'_, anyhow::Result<Digest>>;
 
     /// Returns a chunk of a release that this host stores, starting at `offset`.
     fn read_artifact_chunk(&self, _sha256: Digest, _offset: u64) -> BoxFuture<'_, Option<Piece>> {

@@ -4,7 +4,6 @@
 //! Both are safe to run again after an interruption. Neither starts the daemon. A `JoinTicket` is a
 //! parsed join token, and an `Authority` is the cluster's certificate authority (CA).
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -51,30 +50,50 @@ pub struct Formed {
 }
 
 /// Why `cluster init` or `cluster join` failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum Error {
+    #[error("{0}")]
     Identity(identity::Error),
     /// This host is already a member.
+    #[error("this host is already a member of cluster {cluster} (data directory {}); to join again, \
+         first run `aegis-updates cluster remove {node}` on another member", .data_dir.display())]
     Member {
         cluster: String,
         node: NodeName,
         data_dir: PathBuf,
     },
     /// The state from this host's earlier membership could not be removed.
+    #[error("{0}")]
     Former(rejoin::Error),
+    #[error("{0}")]
     Credentials(pki::Error),
+    #[error("{0}: {cause}", cause = .0.source)]
     Directories(aegis_updates_host::storage::files::Error),
     /// Another cluster manages this database, according to the marker file next to its binary.
-    Owned {
-        cluster: String,
-        marker: PathBuf,
-    },
+    #[error("cluster {cluster} already manages this database. If this host was reinstalled, run \
+         `aegis-updates cluster remove NODE` and `aegis-updates cluster join-token` on another \
+         member, then `aegis-updates cluster join --join-token-file FILE` here. If that \
+         cluster is permanently gone, delete {}", .marker.display())]
+    Owned { cluster: String, marker: PathBuf },
     /// `cluster.url_allow` is invalid.
+    #[error("invalid cluster.url_allow: {0}")]
     Origins(String),
     /// The cluster rejected the join request.
+    #[error("the cluster rejected the join request: {0}{advice}", advice = join_advice(.0))]
     Refused(Refusal),
     /// The cluster is unreachable or temporarily unavailable. It is safe to retry.
+    #[error("{0}; it is safe to retry")]
     Unreachable(String),
+}
+
+fn join_advice(refusal: &Refusal) -> &'static str {
+    match refusal {
+        Refusal::BadJoinToken => {
+            ". If an interrupted join left this host in `aegis-updates cluster members`, run \
+             `aegis-updates cluster remove NODE` on a member before you join with a new token"
+        }
+        _ => "",
+    }
 }
 
 /// Writes the credentials and identity for a new cluster with this host as its only member.
@@ -277,7 +296,7 @@ async fn send_join_request(
     ticket: &JoinTicket,
     join_request: &JoinRequest,
 ) -> Result<Admitted, Error> {
-    let body = wire::encode(join_request).map_err(Error::Unreachable)?;
+    let body = wire::encode(join_request).map_err(|error| Error::Unreachable(error.to_string()))?;
     let request = http::Request::builder()
         .method(Method::POST)
         .uri(JOIN)
@@ -305,7 +324,7 @@ error.to_string()
             response.status()
         )));
     }
-    match wire::decode(response.body()).map_err(Error::Unreachable)? {
+    match wire::decode(response.body()).map_err(|error| Error::Unreachable(error.to_string()))? {
         JoinResponse::Admitted(admitted) => Ok(admitted),
         JoinResponse::OwnedByOther => Err(Error::Owned {
             cluster: join_request.owned_by.clone().unwrap_or_default(),
@@ -355,46 +374,6 @@ fn new_cluster_id(name: &str) -> String {
 pub fn wall_now() -> SystemTime {
     SystemTime::now()
 }
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Identity(error) => error.fmt(f),
-            Self::Member {
-                cluster,
-                node,
-                data_dir,
-            } => write!(
-                f,
-                "this host is already a member of cluster {cluster} (data directory {}); to join again, \
-                 first run `aegis-updates cluster remove {node}` on another member",
-                data_dir.display()
-            ),
-            Self::Former(error) => error.fmt(f),
-            Self::Credentials(error) => error.fmt(f),
-            Self::Directories(error) => write!(f, "{error}: {}", error.source),
-            Self::Owned { cluster, marker } => write!(
-                f,
-                "cluster {cluster} already manages this database. If this host was reinstalled, run \
-                 `aegis-updates cluster remove NODE` and `aegis-updates cluster join-token` on another \
-                 member, then `aegis-updates cluster join --join-token-file FILE` here. If that \
-                 cluster is permanently gone, delete {}",
-                marker.display()
-            ),
-            Self::Origins(why) => write!(f, "invalid cluster.url_allow: {why}"),
-            Self::Refused(refusal @ Refusal::BadJoinToken) => write!(
-                f,
-                "the cluster rejected the join request: {refusal}. If an interrupted join left this \
-                 host in `aegis-updates cluster members`, run `aegis-updates cluster remove NODE` on \
-                 a member before you join with a new token"
-            ),
-            Self::Refused(refusal) => write!(f, "the cluster rejected the join request: {refusal}"),
-            Self::Unreachable(reason) => write!(f, "{reason}; it is safe to retry"),
-        }
-    }
-}
-
-impl std::error::Error for Error {}
 
 #[cfg(test)]
 mod tests {

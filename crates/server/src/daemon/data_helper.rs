@@ -1,8 +1,7 @@
 //! Sets up the checks that guard the database against data loss during an update, and implements
 //! the `data-helper` subcommand, which runs their jobs in a separate process.
 //!
-//! One such job is a rehearsal (`Job::Trial`): a trial run of the new binary on a copy of the data,
-//! in its own Linux namespaces. The checks themselves are in `aegis_updates_host::protection`.
+//! The checks are in `aegis_updates_host::protection`.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -16,6 +15,7 @@ use aegis_updates_host::helper::{self, Job};
 use aegis_updates_host::process::ProcessManager;
 use aegis_updates_host::protection::Protector;
 use aegis_updates_host::protection::launcher::Helper;
+use anyhow::anyhow;
 
 use super::data_directory::DataDirectory;
 use super::{host, supervisor_commands};
@@ -78,16 +78,16 @@ pub fn protector(
 
 /// Runs `aegis-updates data-helper`, which executes the job in the file at `job_path`. `isolated`
 /// is set if this process already runs inside a rehearsal's namespaces.
-pub async fn run(config_path: &Path, job_path: &Path, isolated: bool) -> Result<(), String> {
+pub async fn run(config_path: &Path, job_path: &Path, isolated: bool) -> anyhow::Result<()> {
     // Report only the first line of an error. The others quote the file, which can hold secrets.
     let first_line = |error: String| error.lines().next().unwrap_or_default().to_owned();
-    let mut config =
-        load(config_path, std::env::vars()).map_err(|error| first_line(error.to_string()))?;
+    let mut config = load(config_path, std::env::vars())
+        .map_err(|error| anyhow!(first_line(error.to_string())))?;
     let job = helper::read(job_path)?;
     // A rehearsal runs a second database on a copy of the data. Point the adapter at that one.
     if let Job::Trial(trial) = &job {
         let database = &mut config.database;
-        let mut url = url::Url::parse(&database.address).map_err(|error| error.to_string())?;
+        let mut url = url::Url::parse(&database.address)?;
         // Keep verifying the certificate against the original hostname once the address is an IP.
         database.tls_name = database.tls_name.take().or(url.domain().map(str::to_owned));
         if url.set_ip_host(trial.address.ip()).is_ok() {
@@ -104,7 +104,7 @@ pub async fn run(config_path: &Path, job_path: &Path, isolated: bool) -> Result<
         (http.environment_file, http.client_certificate) = (None, None);
         config.database.credentials_file = None;
     }
-    let adapter = host::adapter(&config).map_err(|error| error.to_string())?;
+    let adapter = host::adapter(&config)?;
     helper::execute(
         job,
         job_path,

@@ -1,11 +1,9 @@
-//! Builds the host's components from the configuration: the database adapter (the client for the
-//! database's health and admin API), the process manager that starts and stops the database, and
-//! the settings of the built-in supervisor.
+//! Builds the host's components from the configuration: the database adapter, the process manager
+//! that starts and stops the database, and the settings of the built-in supervisor.
 //!
 //! Nothing is started here. If no process manager is configured, the one that already manages the
 //! database is detected and kept. `Manager::Own` is the built-in supervisor.
 
-use std::fmt;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -34,26 +32,32 @@ use crate::config::database::{Database, Manager};
 use crate::config::{Config, database, environment};
 
 /// The configuration refers to something that is invalid or missing on this host.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum Error {
+    #[error("database: {0}")]
     Adapter(adapter::Error),
+    #[error("{0}: {cause}", cause = .0.source)]
     Io(files::Error),
-    Address {
-        address: String,
-    },
-    UnknownUser {
-        user: String,
-    },
+    #[error("database.address: expected `http://host:port`, found `{address}`")]
+    Address { address: String },
+    #[error("database.user: user `{user}` does not exist on this host")]
+    UnknownUser { user: String },
+    #[error("{}, line {}: {}", .path.display(), .problem.line, .problem.why)]
     Environment {
         path: PathBuf,
         problem: environment::Problem,
     },
     /// PM2's home directory is not configured and could not be detected.
+    #[error(
+        "database.pm2_home: failed to detect PM2's home directory; set this key to the value of `PM2_HOME`"
+    )]
     Pm2Home,
     /// The database's process manager is unsupported, and needs `database.commands`.
-    Keeper {
-        program: String,
-    },
+    #[error(
+        "the database is managed by `{program}`; set database.manager = \"command\", and set \
+         `start` and `status` under [database.commands]"
+    )]
+    Keeper { program: String },
 }
 
 /// Builds the adapter through which the daemon talks to the database.
@@ -382,35 +386,6 @@ pub(crate) fn database_endpoint(address: &str) -> Result<&str, Error> {
         })
     }
 }
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Adapter(error) => write!(f, "database: {error}"),
-            Self::Io(error) => write!(f, "{error}: {}", error.source),
-            Self::Address { address } => {
-                write!(f, "database.address: expected `http://host:port`, found `{address}`")
-            }
-            Self::UnknownUser { user } => {
-                write!(f, "database.user: user `{user}` does not exist on this host")
-            }
-            Self::Environment { path, problem } => {
-                let environment::Problem { line, why } = problem;
-                write!(f, "{}, line {line}: {why}", path.display())
-            }
-            Self::Pm2Home => f.write_str(
-                "database.pm2_home: failed to detect PM2's home directory; set this key to the value of `PM2_HOME`",
-            ),
-            Self::Keeper { program } => write!(
-                f,
-                "the database is managed by `{program}`; set database.manager = \"command\", and set \
-                 `start` and `status` under [database.commands]"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for Error {}
 
 #[cfg(test)]
 mod tests {

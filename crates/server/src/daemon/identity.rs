@@ -4,17 +4,20 @@
 //! before the step that it describes, so that after a crash the host resumes with the same identity
 //! instead of creating another.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::state_machine::commands::FormCluster;
 use aegis_updates_fail_point::fail_point;
+use aegis_updates_host::process::lock::ExecutorLock;
 use aegis_updates_host::storage::{files, json_file};
 use aegis_updates_raft::store;
+use anyhow::{anyhow, bail};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+
+use super::data_directory::DataDirectory;
 
 /// The contents of `member.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,17 +47,31 @@ pub(crate) struct PendingJoin {
     pub key_pem: String,
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum Error {
+    #[error("{0}: {cause}", cause = .0.source)]
     Io(files::Error),
     /// The data directory belongs to another node.
-    Foreign {
-        path: PathBuf,
-        owner: NodeName,
-    },
+    #[error("{} belongs to node {owner}; set node.data_dir to a separate directory for this node", .path.display())]
+    Foreign { path: PathBuf, owner: NodeName },
 }
 
 impl Identity {
+    /// Loads the identity of a member whose daemon is stopped. The lock keeps one from starting.
+    pub(super) fn lock_stopped(
+        dirs: &DataDirectory,
+        node: &NodeName,
+    ) -> anyhow::Result<(Self, ExecutorLock)> {
+        let Some(identity) = Self::load(&dirs.data_dir, node)? else {
+            let path = dirs.data_dir.display();
+            bail!("this host is not a member of a cluster (no member identity in {path})");
+        };
+        let lock = ExecutorLock::try_acquire(&dirs.executor_lock()).map_err(|error| {
+            anyhow!("stop the daemon on this host first; the database will keep running ({error})")
+        })?;
+        Ok((identity, lock))
+    }
+
     /// Reads `member.json`. Returns `None` if this host is not a member of a cluster.
     pub fn load(data_dir: &Path, node: &NodeName) -> Result<Option<Self>, Error> {
         let path = path(data_dir);
@@ -121,18 +138,3 @@ fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
 fn write<T: Serialize>(path: &Path, value: &T) -> Result<(), Error> {
     json_file::write(path, value).map_err(Error::Io)
 }
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(error) => write!(f, "{error}: {}", error.source),
-            Self::Foreign { path, owner } => write!(
-                f,
-                "{} belongs to node {owner}; set node.data_dir to a separate directory for this node",
-                path.display()
-            ),
-        }
-    }
-}
-
-impl std::error::Error for Error {}

@@ -7,7 +7,6 @@ use std::{fmt, fs, io};
 
 use aegis_updates_host::installation::marker;
 use aegis_updates_host::process::hand_back::{self, Step};
-use aegis_updates_host::process::lock::ExecutorLock;
 use aegis_updates_host::process::relocation::Relocation;
 use aegis_updates_host::storage::files;
 use aegis_updates_host::storage::files::io_context;
@@ -28,36 +27,22 @@ pub struct Departure {
     copies: Result<Vec<PathBuf>, files::Error>,
 }
 
-/// Removes the data directory, the control socket, staged releases and the ownership marker (the
-/// file that names the managing cluster).
+/// Removes the data directory, the control socket, staged releases and the ownership marker.
 ///
 /// Fails if the daemon is running. Most of its file operations block.
-pub async fn leave(config: &Config) -> Result<Departure, String> {
+pub async fn leave(config: &Config) -> anyhow::Result<Departure> {
     let dirs = DataDirectory::of(config);
-    let describe = |error: files::Error| format!("{error}: {}", error.source);
-    let loaded = Identity::load(&dirs.data_dir, &config.node.name);
-    let Some(identity) = loaded.map_err(|error| error.to_string())? else {
-        return Err(format!(
-            "this host is not a member of a cluster (no member identity in {})",
-            dirs.data_dir.display()
-        ));
-    };
-    // A running daemon holds this lock, and holding it here keeps one from starting.
-    let lock = ExecutorLock::try_acquire(&dirs.executor_lock());
-    let _lock = lock.map_err(|error| {
-        format!("stop the daemon on this host first; the database will keep running ({error})")
-    })?;
+    let (identity, _lock) = Identity::lock_stopped(&dirs, &config.node.name)?;
     let install = config.database.install();
+    // This error's message already includes its cause.
     let steps = hand_back::run(service(&config.database), &install).await;
-    let steps = steps.map_err(|error| error.to_string())?;
+    let steps = steps.map_err(anyhow::Error::msg)?;
     // Delete the staged release and the unused release directories.
-    let discarded = binary::discard(&install).await;
-    discarded.map_err(|error| error.to_string())?;
+    binary::discard(&install).await?;
     // The empty set and 0 mean that no directory is protected and no spare ones are kept.
-    let pruned = binary::archive::release_dirs::prune(&install, &BTreeSet::new(), 0);
-    pruned.map_err(|error| error.to_string())?;
+    binary::archive::release_dirs::prune(&install, &BTreeSet::new(), 0)?;
     let binary_path = install.swap_path();
-    marker::release(binary_path, &identity.cluster).map_err(|error| error.to_string())?;
+    marker::release(binary_path, &identity.cluster)?;
     for path in [&dirs.data_dir, &config.node.control_socket] {
         let removed = if path.is_dir() {
             fs::remove_dir_all(path)
@@ -66,7 +51,7 @@ pub async fn leave(config: &Config) -> Result<Departure, String> {
         };
         match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(describe(io_context("remove", path)(error)));
+                return Err(io_context("remove", path)(error).into());
             }
             _ => {}
         }

@@ -60,7 +60,7 @@ impl Listeners {
         let listen = &config.listen;
         let tls = match &config.tls {
             None => None,
-            Some(tls) => Some(Certificate::read(&tls.certificate, &tls.key).map_err(Error::Tls)?),
+            Some(tls) => Some(Certificate::read(&tls.certificate, &tls.key).map_err(tls_error)?),
         };
         Ok(Self {
             api: bind(listen.api).await?,
@@ -158,7 +158,7 @@ pub fn serve(
     });
     let routes = router::router(&api_state);
     let acceptor = tls.as_ref().map(Certificate::acceptor);
-    let acceptor = acceptor.transpose().map_err(Error::Tls)?;
+    let acceptor = acceptor.transpose().map_err(tls_error)?;
     tasks.spawn(listen::serve_tcp(
         api,
         acceptor,
@@ -228,7 +228,8 @@ async fn reload_certificate(
                     tracing::info!("loaded a new API certificate");
                 }
             }
-            Err(why) => {
+            Err(error) => {
+                let why = format!("{error:#}");
                 if last_error.as_ref() != Some(&why) {
                     tracing::error!(
                         why,
@@ -239,4 +240,8 @@ async fn reload_certificate(
             }
         }
     }
+}
+
+fn tls_error(error: anyhow::Error) -> Error {
+    Error::Tls(format!("{error:#}"))
 }

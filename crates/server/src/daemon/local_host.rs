@@ -37,13 +37,14 @@ use aegis_updates_host::trust;
 use aegis_updates_host::trust::VerifiedRepository;
 use aegis_updates_host::trust::transport::MetadataSource;
 use aegis_updates_raft::pki::{self, Authority};
+use anyhow::{Context as _, bail};
 use futures_util::future::BoxFuture;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::host::{self, database_endpoint};
 use crate::control::member_service::{Keys, LocalHost};
-use crate::control::peers::wire::{HostCheck, HostCheckRequest};
+use crate::control::peers::wire::{self, HostCheck, HostCheckRequest};
 use crate::control::reconciler::Probe;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -132,7 +133,7 @@ impl LocalHost for DaemonHost {
             // Ask the origin for the size only if the release is installable and has to be
             // downloaded.
             let artifact = match (&unfit_reason, stored_size) {
-                (None, None) => Some(self.fetch_size(&request.url, origins).await),
+                (None, None) => Some(wire::reply(self.fetch_size(&request.url, origins).await)),
                 _ => None,
             };
             HostCheck {
@@ -215,11 +216,10 @@ impl LocalHost for DaemonHost {
         &self,
         url: String,
         origins: Vec<String>,
-    ) -> BoxFuture<'_, Result<Digest, String>> {
+    ) -> BoxFuture<'_, anyhow::Result<Digest>> {
         Box::pin(async move {
             let client = self.client(origins)?;
-            let published = published_digest(&client, &url).await;
-            published.map_err(|error| error.to_string())
+            Ok(published_digest(&client, &url).await?)
         })
     }
 
@@ -227,7 +227,7 @@ impl LocalHost for DaemonHost {
         &self,
         request: InspectRequest,
         origins: Vec<String>,
-    ) -> BoxFuture<'_, Result<Option<Digest>, String>> {
+    ) -> BoxFuture<'_, anyhow::Result<Option<Digest>>> {
         Box::pin(async move {
             let (client, inspector) = (self.client(origins)?, self.inspector.clone());
             // Spawned so that the download continues after the timeout, and a retry finds it
@@ -237,10 +237,8 @@ impl LocalHost for DaemonHost {
             // The nested results are the timeout, the task and the download. `Ok(None)` tells the
             // caller that the download is still running.
             match timeout(ARCHIVE_WAIT, download_task).await {
-                Ok(Ok(Ok(program))) => Ok(program),
                 Ok(Ok(Err(Error::Busy { .. }))) | Err(_) => Ok(None),
-                Ok(Ok(Err(error))) => Err(error.to_string()),
-                Ok(Err(panicked)) => Err(panicked.to_string()),
+                Ok(finished) => Ok(finished??),
             }
         })
     }
@@ -249,18 +247,15 @@ impl LocalHost for DaemonHost {
         &self,
         sha256: Digest,
         upload: Upload,
-    ) -> BoxFuture<'_, Result<Digest, String>> {
+    ) -> BoxFuture<'_, anyhow::Result<Digest>> {
         Box::pin(async move {
             if !self.shares_releases() {
-                return Err(
+                bail!(
                     "this host does not share releases with its peers (origins.shares is false); upload to another host"
-                        .to_owned(),
                 );
             }
-            let stored = upload.store(&self.paths.artifacts, &sha256).await;
-            let stored = stored.map_err(|error| error.to_string())?;
-            let program = self.inspector.resolve_stored(stored, sha256).await;
-            program.map_err(|error| error.to_string())
+            let stored = upload.store(&self.paths.artifacts, &sha256).await?;
+            Ok(self.inspector.resolve_stored(stored, sha256).await?)
         })
     }
 
@@ -275,7 +270,8 @@ impl LocalHost for DaemonHost {
             // it.
             let files = match origins {
                 Some(origins) => MetadataSource::from_client(
-                    self.client(origins).map_err(trust::Error::Unreadable)?,
+                    self.client(origins)
+                        .map_err(|error| trust::Error::Unreadable(format!("{error:#}")))?,
                 ),
                 None => MetadataSource::InMemory(repository.metadata.files.clone().into()),
             };
@@ -295,34 +291,21 @@ impl LocalHost for DaemonHost {
         })
     }
 
-    fn database_log(&self, lines: usize) -> BoxFuture<'_, Result<Vec<String>, String>> {
+    fn database_log(&self, lines: usize) -> BoxFuture<'_, anyhow::Result<Vec<String>>> {
         let connect = self.process_manager.clone();
         Box::pin(async move {
-            let manager = files::run_blocking(move || connect()).await;
-            let manager = manager.map_err(|error| error.to_string())?;
-            manager
-                .log_tail(lines)
-                .await
-                .map(|log| {
-                    log.iter()
-                        .map(|line| strip_escapes(line))
-                        .collect::<Vec<_>>()
-                })
-                .map_err(|error| error.to_string())
+            let manager = files::run_blocking(move || connect()).await?;
+            let log = manager.log_tail(lines).await?;
+            Ok(log.iter().map(|line| strip_escapes(line)).collect())
         })
     }
 
-    fn copies(&self) -> BoxFuture<'_, Result<Vec<CopyInfo>, String>> {
-        Box::pin(async { self.catalog()?.list().await.map_err(|it| it.to_string()) })
+    fn copies(&self) -> BoxFuture<'_, anyhow::Result<Vec<CopyInfo>>> {
+        Box::pin(async { Ok(self.catalog()?.list().await?) })
     }
 
-    fn delete_copy(&self, copy: CopyId) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async {
-            self.catalog()?
-                .delete(copy)
-                .await
-                .map_err(|it| it.to_string())
-        })
+    fn delete_copy(&self, copy: CopyId) -> BoxFuture<'_, anyhow::Result<()>> {
+        Box::pin(async { Ok(self.catalog()?.delete(copy).await?) })
     }
 
     fn database_ready(&self) -> bool {
@@ -355,9 +338,9 @@ impl DaemonHost {
         })
     }
 
-    fn catalog(&self) -> Result<&Catalog, &'static str> {
+    fn catalog(&self) -> anyhow::Result<&Catalog> {
         let catalog = self.catalog.as_ref();
-        catalog.ok_or("the database adapter is not configured")
+        catalog.context("the database adapter is not configured")
     }
 
     /// Returns whether this host serves releases to other members, which it does by default.
@@ -365,17 +348,16 @@ impl DaemonHost {
         self.paths.fetch_config.shares.unwrap_or(true)
     }
 
-    fn client(&self, origins: Vec<String>) -> Result<Client, String> {
-        let origins = Origins::parse(origins).map_err(|error| error.to_string())?;
-        let client = Client::new(origins, &self.paths.fetch_config, CONNECT_TIMEOUT);
-        let client = client.map_err(|error| error.to_string())?;
+    fn client(&self, origins: Vec<String>) -> anyhow::Result<Client> {
+        let origins = Origins::parse(origins)?;
+        let client = Client::new(origins, &self.paths.fetch_config, CONNECT_TIMEOUT)?;
         Ok(client.with_response_timeout(RESPONSE_TIMEOUT))
     }
 
-    async fn fetch_size(&self, url: &str, origins: Vec<String>) -> Result<Option<u64>, String> {
+    async fn fetch_size(&self, url: &str, origins: Vec<String>) -> anyhow::Result<Option<u64>> {
         let client = self.client(origins)?;
         match timeout(SIZE_TIMEOUT, client.size(url)).await {
-            Ok(size) => size.map_err(|error| error.to_string()),
+            Ok(size) => Ok(size?),
             // The connection succeeded, and the download itself has a longer timeout.
             Err(_) => Ok(None),
         }

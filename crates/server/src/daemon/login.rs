@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use aegis_updates_host::adapter::aegis::{Credentials, Retry, explain_unavailable};
 use aegis_updates_host::process::systemd::shell_quote;
+use aegis_updates_host::storage::files::read_pem;
 use aegis_updates_http_client::{self as http_client, TlsTrust, TrustedCertificates, root_cause};
+use anyhow::{Context as _, anyhow};
 use reqwest::redirect::Policy;
 use reqwest::{Client, RequestBuilder, Response, StatusCode};
 use serde_json::{Value, json};
@@ -66,8 +68,8 @@ pub enum Inconclusive {
         .record.display()
     )]
     TooManyFailures { record: PathBuf },
-    #[error("the settings for the database are unusable: {0}")]
-    Settings(String),
+    #[error("the settings for the database are unusable: {0:#}")]
+    Settings(anyhow::Error),
 }
 
 /// Tests whether the database grants access to its data with these credentials, or without any.
@@ -160,6 +162,15 @@ pub fn adopt_command(config: &Config, config_path: &Path) -> String {
     command
 }
 
+/// Reads the certificates that the database's own must match. Blocking.
+pub(super) fn read_trust(path: &Path, tls_name: Option<&str>) -> anyhow::Result<TlsTrust> {
+    let pem = read_pem(path).with_context(|| path.display().to_string())?;
+    // This error's message already includes its cause.
+    TrustedCertificates::from_pem(pem.as_bytes(), tls_name)
+        .map(TlsTrust::Custom)
+        .map_err(|error| anyhow!("{}: {error}", path.display()))
+}
+
 /// An HTTP client that reaches the database as the daemon's adapter does.
 struct Probe {
     client: Client,
@@ -167,30 +178,19 @@ struct Probe {
 }
 
 impl Probe {
-    fn new(database: &Database) -> Result<Self, String> {
+    fn new(database: &Database) -> anyhow::Result<Self> {
         let (scheme, trust) = match &database.ca_file {
-            Some(path) => {
-                let unusable = |why: String| format!("{}: {why}", path.display());
-                let pem = aegis_updates_host::storage::files::read_pem(path)
-                    .map(String::into_bytes)
-                    .map_err(|error| unusable(error.to_string()))?;
-                let trusted = TrustedCertificates::from_pem(&pem, database.tls_name.as_deref());
-                (
-                    "https",
-                    TlsTrust::Custom(trusted.map_err(|error| unusable(error.to_string()))?),
-                )
-            }
+            Some(path) => ("https", read_trust(path, database.tls_name.as_deref())?),
             None => ("http", TlsTrust::NoCertificates),
         };
-        let endpoint =
-            host::database_endpoint(&database.address).map_err(|error| error.to_string())?;
+        let endpoint = host::database_endpoint(&database.address)?;
         let client = http_client::builder(trust)
             // A redirect would send the password to another server.
             .redirect(Policy::none())
             .timeout(database.timeout.as_duration().max(TIMEOUT_MIN))
             .build();
         Ok(Self {
-            client: client.map_err(|error| root_cause(&error))?,
+            client: client.map_err(|error| anyhow!(root_cause(&error)))?,
             origin: format!("{scheme}://{endpoint}"),
         })
     }

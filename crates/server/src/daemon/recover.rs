@@ -12,8 +12,9 @@ use std::time::Duration;
 use aegis_updates_core::base::address::host_of;
 use aegis_updates_host::process::lock::ExecutorLock;
 use aegis_updates_raft::fatal::Fatal;
-use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
+use aegis_updates_raft::pki::{Authority, Credentials, Request};
 use aegis_updates_raft::store::{Presence, Store};
+use anyhow::Context as _;
 
 use super::bootstrap::wall_now;
 use super::data_directory::DataDirectory;
@@ -42,26 +43,16 @@ pub struct Survivor {
 impl Survivor {
     /// Checks that this host can recover the cluster, and opens its Raft store. Changes nothing,
     /// apart from migrating a data directory that an older release wrote. Blocking.
-    pub fn find(config: &Config) -> Result<Self, String> {
-        stored_format::prepare(config).map_err(|error| error.to_string())?;
+    pub fn find(config: &Config) -> anyhow::Result<Self> {
+        // This error's message already includes its cause.
+        stored_format::prepare(config).map_err(anyhow::Error::msg)?;
         let dirs = DataDirectory::of(config);
-        let loaded = Identity::load(&dirs.data_dir, &config.node.name);
-        let Some(identity) = loaded.map_err(|error| error.to_string())? else {
-            let path = dirs.data_dir.display();
-            return Err(format!(
-                "this host is not a member of a cluster (no member identity in {path})"
-            ));
-        };
-        let lock = ExecutorLock::try_acquire(&dirs.executor_lock());
-        let held_lock = lock.map_err(|error| {
-            format!("stop the daemon on this host first; the database will keep running ({error})")
-        })?;
-        let pki_error = |error: pki::Error| error.to_string();
-        let credentials = Credentials::load(&dirs.tls).map_err(pki_error)?;
-        let credentials = credentials.ok_or("this member's certificate is missing")?;
+        let (identity, held_lock) = Identity::lock_stopped(&dirs, &config.node.name)?;
+        let credentials = Credentials::load(&dirs.tls)?;
+        let credentials = credentials.context("this member's certificate is missing")?;
         // During a CA rotation there can be two CAs, and this host may not trust the new one yet.
-        let mut authorities = Authority::load(&dirs.tls).map_err(pki_error)?.into_iter();
-        let authority = authorities.find(|authorities| credentials.trusts(authorities)).ok_or(
+        let mut authorities = Authority::load(&dirs.tls)?.into_iter();
+        let authority = authorities.find(|authorities| credentials.trusts(authorities)).context(
             "this host was never a voter, so it does not have the CA key; recover from a host that was a voter",
         )?;
         let next = Identity {
@@ -77,7 +68,7 @@ impl Survivor {
             Ok(store) => Some(store),
             // An interrupted attempt has already moved the store to the next incarnation.
             Err(_) if open_store(&next).is_ok() => None,
-            Err(error) => return Err(error.to_string()),
+            Err(error) => return Err(error.into()),
         };
         Ok(Self {
             next_identity: next,
@@ -139,33 +130,28 @@ impl Survivor {
     }
 
     /// Performs the recovery, which cannot be undone. Blocking.
-    pub fn recover(self) -> Result<(), String> {
+    pub fn recover(self) -> anyhow::Result<()> {
         if let Some(store) = self.store {
-            store.recover().map_err(|error| error.to_string())?;
+            store.recover()?;
         }
         let tls = &self.dirs.tls;
-        let pki_error = |error: pki::Error| error.to_string();
-        let request = Request::for_existing_key(&self.credentials).map_err(pki_error)?;
+        let request = Request::for_existing_key(&self.credentials)?;
         let (cluster_name, member) = (
             self.next_identity.store().certificate_cluster_name(),
             self.next_identity.member.0,
         );
-        let certificate_pem = self
-            .authority
-            .issue(
-                &request.csr_pem,
-                &cluster_name,
-                member,
-                &[self.host],
-                wall_now(),
-            )
-            .map_err(pki_error)?;
+        let certificate_pem = self.authority.issue(
+            &request.csr_pem,
+            &cluster_name,
+            member,
+            &[self.host],
+            wall_now(),
+        )?;
         let credentials = Credentials {
             certificate_pem,
             ..self.credentials
         };
-        credentials.save(tls).map_err(pki_error)?;
-        let saved = self.next_identity.save(&self.dirs.data_dir);
-        saved.map_err(|error| error.to_string())
+        credentials.save(tls)?;
+        Ok(self.next_identity.save(&self.dirs.data_dir)?)
     }
 }

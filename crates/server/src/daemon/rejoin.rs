@@ -1,11 +1,11 @@
 //! Lets a former member join its cluster again, after it was removed or its store was restored from
 //! an older copy.
 //!
-//! The old Raft store is deleted, and the ledger (the host agent's record of its progress) is
-//! reset. The database, its supervisor and the binaries are not touched.
+//! The old Raft store is deleted, and the ledger is reset. The database, its supervisor and the
+//! binaries are not touched.
 
 use std::time::Duration;
-use std::{fmt, fs, io};
+use std::{fs, io};
 
 use aegis_updates_core::access::secret::JoinTicket;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
@@ -39,12 +39,16 @@ pub(crate) struct FormerMember {
     _lock: ExecutorLock,
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// This host's daemon, or an action that it started, still holds the daemon's lock file.
+    #[error("stop the daemon on this host before rejoining; the database will keep running ({0})")]
     DaemonRunning(lock::Error),
+    #[error("{0}")]
     Ledger(ledger_file::Error),
+    #[error("{0}: {cause}", cause = .0.source)]
     Store(files::Error),
+    #[error("{0}")]
     Format(migration::Error),
 }
 
@@ -163,19 +167,3 @@ fn member_error(identity: &Identity, config: &Config) -> bootstrap::Error {
         data_dir: config.node.data_dir.clone(),
     }
 }
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::DaemonRunning(error) => write!(
-                f,
-                "stop the daemon on this host before rejoining; the database will keep running ({error})"
-            ),
-            Self::Ledger(error) => error.fmt(f),
-            Self::Format(error) => error.fmt(f),
-            Self::Store(error) => write!(f, "{error}: {}", error.source),
-        }
-    }
-}
-
-impl std::error::Error for Error {}

@@ -14,8 +14,7 @@ use crate::control::replica::Replica;
 use crate::migration::{self, Error, HostPaths};
 
 /// Rejects a data directory that a newer release wrote, and migrates one in stored format 1. Call
-/// this before opening the Raft store or the ledger (the host agent's record of its progress).
-/// Blocking.
+/// this before opening the Raft store or the ledger. Blocking.
 pub fn prepare(config: &Config) -> Result<(), Error> {
     let dirs = DataDirectory::of(config);
     for directory in [

@@ -1,8 +1,7 @@
 //! Renders the daemon's Prometheus metrics in the OpenMetrics text format.
 //!
 //! Each scrape computes them from the current state. A daemon reports only its own database. Only
-//! the leader reports waits, which are the conditions that keep a plan (a rolling update or similar
-//! operation) from proceeding.
+//! the leader reports waits, which are the conditions that keep a plan from proceeding.
 //!
 //! Step and wait durations come from `run_ms`, the replicated clock that advances only while the
 //! cluster has a quorum.

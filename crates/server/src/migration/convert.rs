@@ -1,5 +1,5 @@
 //! Converts data in the old on-disk format (format 1) to the current types: state rows, log
-//! entries, journal facts (audit events) and the ledger (the host agent's record of its progress).
+//! entries, journal facts and the ledger.
 //!
 //! Each document is read as a JSON value, edited where the names differ, and then parsed as the
 //! current type. A field that is new in format 2 gets its serde default. The strings in this file
@@ -13,6 +13,7 @@ use aegis_updates_core::state_machine::persistence;
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_core::state_machine::submission::Submission;
 use aegis_updates_core::state_machine::table::{Stored, decode};
+use anyhow::{Context as _, bail};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -45,12 +46,12 @@ const RESULT_RENAMES: &Renames = &[("GivenBack", "Returned"), ("StoodDown", "Rev
 ///
 /// The result is at cluster version 2 immediately, without the usual separate step that raises the
 /// version. That step exists to allow a downgrade, but no older build can read the migrated data.
-pub fn state(rows: Vec<Stored>) -> Result<Option<Vec<Stored>>, String> {
+pub fn state(rows: Vec<Stored>) -> anyhow::Result<Option<Vec<Stored>>> {
     let mut state = State::default();
     for (key, bytes) in rows {
         let key = String::from_utf8_lossy(&key);
-        let row: Value = decode(&key, &bytes).map_err(|error| error.to_string())?;
-        add_row(&mut state, &key, row).map_err(|error| format!("row {key}: {error}"))?;
+        let row: Value = decode(&key, &bytes).map_err(anyhow::Error::msg)?;
+        add_row(&mut state, &key, row).with_context(|| format!("row {key}"))?;
         // The `head` row (cluster metadata) holds the version, and in format 1 it sorts first. A
         // converted store is therefore detected before any other row is parsed.
         if state.head.version > Cluster::FIRST {
@@ -59,12 +60,12 @@ pub fn state(rows: Vec<Stored>) -> Result<Option<Vec<Stored>>, String> {
     }
     state.head.version = Cluster::SECOND;
     state.head.migrated_at = Some(state.head.applied);
-    let rows = persistence::all_rows(&state).map_err(|error| error.to_string())?;
+    let rows = persistence::all_rows(&state).map_err(anyhow::Error::msg)?;
     Ok(Some(rows))
 }
 
 /// Converts one row and adds it to `state`. The first segment of `key` names its table.
-fn add_row(state: &mut State, key: &str, mut row: Value) -> Result<(), String> {
+fn add_row(state: &mut State, key: &str, mut row: Value) -> anyhow::Result<()> {
     match key.split('/').next().unwrap_or_default() {
         "head" => state.head = parse(row)?,
         "token" => state.tokens.insert(parse(row)?),
@@ -98,7 +99,7 @@ fn add_row(state: &mut State, key: &str, mut row: Value) -> Result<(), String> {
                 }))?);
             }
         }
-        _ => return Err("format 1 has no such row".to_owned()),
+        _ => bail!("format 1 has no such row"),
     }
     Ok(())
 }
@@ -130,7 +131,7 @@ pub fn parse_fact(stored: &Value) -> Result<Fact, serde_json::Error> {
 }
 
 /// Converts a format 1 ledger.
-pub fn ledger(mut ledger: Value) -> Result<Ledger, String> {
+pub fn ledger(mut ledger: Value) -> serde_json::Result<Ledger> {
     edit(&mut ledger, "/work", |work| {
         edit(work, "/intent", intent);
         edit(work, "/ask", permit);
@@ -196,8 +197,8 @@ fn answer(answer: &mut Value) {
     rename_variant(answer, RESULT_RENAMES);
 }
 
-fn parse<T: DeserializeOwned>(value: Value) -> Result<T, String> {
-    serde_json::from_value(value).map_err(|error| error.to_string())
+fn parse<T: DeserializeOwned>(value: Value) -> serde_json::Result<T> {
+    serde_json::from_value(value)
 }
 
 /// Calls `change` on the value at a JSON pointer, if there is one.

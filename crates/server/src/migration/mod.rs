@@ -4,8 +4,8 @@
 //! running. Each daemon migrates its own data directory before it opens anything else:
 //!
 //! 1. It converts the state rows and purges the applied Raft log, in one atomic write.
-//! 2. It converts the ledger (the host agent's record of its progress) and the CA key file.
-//! 3. It stops the old supervisor (the process that runs the database) and records the database's
+//! 2. It converts the ledger and the CA key file.
+//! 3. It stops the old supervisor and records the database's
 //!    process for the new one.
 //! 4. It removes `resident/`, the old supervisor's directory, which only format 1 has.
 //!
@@ -71,7 +71,7 @@ pub fn run(paths: &HostPaths<'_>, member: Option<Identity>) -> Result<(), Error>
     let ledger = read_ledger(paths.ledger)?;
     if let Some(member) = member {
         store::rewrite_state(paths.raft, member, |rows| {
-            convert::state(rows).map_err(io::Error::other)
+            convert::state(rows).map_err(|error| io::Error::other(format!("{error:#}")))
         })?;
         store::raise_format(paths.raft)
             .map_err(io_context("record the stored format in", paths.raft))?;

@@ -119,8 +119,8 @@ fn build(disk: &Disk, view_taken: oneshot::Sender<()>) -> io::Result<SnapshotPoi
     })
 }
 
-/// Writes the state and the journal (the audit log) to a temporary file, then syncs and renames it.
-/// Signals `view_taken` as soon as later writes can no longer affect the contents.
+/// Writes the state and the journal to a temporary file, then syncs and renames it. Signals
+/// `view_taken` as soon as later writes can no longer affect the contents.
 fn write_snapshot_file(
     disk: &Disk,
     view_taken: oneshot::Sender<()>,

@@ -1,5 +1,5 @@
 //! Reads and writes the Raft snapshot file format. A file holds the rows of two column families:
-//! the application's state and its journal (an audit log).
+//! the application's state and its journal.
 //!
 //! ```text
 //! preamble  "AEGISIMG", format (u32), header length (u32)

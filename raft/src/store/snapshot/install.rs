@@ -1,5 +1,5 @@
-//! Installs a Raft snapshot by replacing the state and journal (audit log) columns with its rows.
-//! Fail point labels call a snapshot an "image".
+//! Installs a Raft snapshot by replacing the state and journal columns with its rows. Fail point
+//! labels call a snapshot an "image".
 //!
 //! The replacement takes several write batches. A durable marker is set before the first and
 //! cleared with the last, so that an installation interrupted by a crash is redone when the store

@@ -1,5 +1,5 @@
 //! Raft snapshots. A snapshot is one checksummed file with the rows of the application's state and
-//! journal (audit log) at one log index. It is always streamed and never held in memory.
+//! journal at one log index. It is always streamed and never held in memory.
 //!
 //! `build` writes a snapshot from the database, `receive` assembles one from the leader's chunks,
 //! and `install` replaces the stored rows with its contents. `format` defines the file layout. A

@@ -48,7 +48,7 @@ async fn install_is_atomic_under_power_loss() {
     };
     snapshot_receiver.write_chunk(&chunk).unwrap();
 
-    // Copy the store at every fail point (a labelled crash site) that the installation passes.
+    // Copy the store at every fail point that the installation passes.
     let store = receiver.dir.path().to_owned();
     let disk_copies = fail_point::collect_at_each(
         move |label| (label.to_owned(), copy_after_power_loss(&store)),

@@ -1,6 +1,5 @@
 //! Tests for building, transferring and installing Raft snapshots, including a crash during
-//! installation, and for pruning the journal (the audit log). Stored names call a snapshot an
-//! "image".
+//! installation, and for pruning the journal. Stored names call a snapshot an "image".
 
 use std::fs;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -18,6 +18,7 @@ use aegis_updates_cli::output::term::{self, note};
 use aegis_updates_cli::{Exit, Globals, output};
 use aegis_updates_server::daemon::adopt::{self, AdoptOptions, Adoption, GeneratedConfig};
 use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
+use anyhow::{Context as _, anyhow, bail};
 use serde_json::json;
 
 use self::cluster::Daemon;
@@ -89,18 +90,18 @@ pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> 
 }
 
 /// Keeps two runs from creating a cluster each.
-fn lock() -> Result<File, String> {
+fn lock() -> anyhow::Result<File> {
     if !rustix::process::geteuid().is_root() {
-        return Err("`--set-up` needs root. Run `sudo aegis-updates adopt --set-up`".to_owned());
+        bail!("`--set-up` needs root. Run `sudo aegis-updates adopt --set-up`");
     }
     let file = File::options()
         .create(true)
         .append(true)
         .mode(0o600)
         .open(LOCK_PATH)
-        .map_err(|error| format!("failed to create {LOCK_PATH}: {error}"))?;
+        .with_context(|| format!("failed to create {LOCK_PATH}"))?;
     file.try_lock()
-        .map_err(|_| "another `aegis-updates adopt --set-up` is running")?;
+        .map_err(|_| anyhow!("another `aegis-updates adopt --set-up` is running"))?;
     Ok(file)
 }
 

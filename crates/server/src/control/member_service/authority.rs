@@ -23,6 +23,7 @@ use aegis_updates_core::state_machine::state::{Reply, State};
 use aegis_updates_host::storage::files::run_blocking;
 use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
 use aegis_updates_raft::store;
+use anyhow::{Context as _, bail};
 use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -183,7 +184,7 @@ impl MemberService {
 
     /// Brings this member's keys up to date. A voter fetches the newest CA's key, and every member
     /// performs the current step of a rotation. Safe to interrupt at any point.
-    pub(super) async fn reconcile_keys(&self) -> Result<(), String> {
+    pub(super) async fn reconcile_keys(&self) -> anyhow::Result<()> {
         let _guard = self.keys_lock.lock().await;
         let state = self.replica.state();
         let (me, view) = (self.replica.me(), self.replica.consensus());
@@ -226,17 +227,17 @@ impl MemberService {
         node.is_none_or(|node| pki::names_host(certificate_pem, &host_of(&node.peer)))
     }
 
-    async fn renew_certificate(&self, credentials: &mut Credentials) -> Result<(), String> {
+    async fn renew_certificate(&self, credentials: &mut Credentials) -> anyhow::Result<()> {
         let authority = self
             .key_store
             .issuer()
-            .ok_or("this host does not trust the CA that issued its certificate")?;
+            .context("this host does not trust the CA that issued its certificate")?;
         let issued = self.request_certificate(credentials, authority).await?;
         if !pki::is_signed_by(&issued, &credentials.authority_pem, self.wall_time()) {
-            return Err("the renewed certificate is not valid for the cluster's CA".to_owned());
+            bail!("the renewed certificate is not valid for the cluster's CA");
         }
         if !self.names_own_address(&issued) {
-            return Err("the signing voter has another address for this member".to_owned());
+            bail!("the signing voter has another address for this member");
         }
         credentials.certificate_pem = issued;
         Ok(())
@@ -247,7 +248,7 @@ impl MemberService {
         &self,
         keys: &mut Keys,
         rotation: &CaRotation,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let CaRotation {
             certificate_pem,
             step,
@@ -257,11 +258,13 @@ impl MemberService {
             // New certificates have the CA's validity period. No member may present one until it is
             // valid by every host's clock.
             if !pki::is_valid_at(certificate_pem, self.wall_time()) {
-                return Err("the new CA certificate is not valid at this host's current time; check its clock".to_owned());
+                bail!(
+                    "the new CA certificate is not valid at this host's current time; check its clock"
+                );
             }
             let old = current_issuer
                 .and_then(|current_issuer| keys.credentials.trusted(*current_issuer.as_bytes()));
-            let old = old.ok_or("this host does not trust the CA that issued its certificate")?;
+            let old = old.context("this host does not trust the CA that issued its certificate")?;
             keys.credentials.authority_pem = format!("{old}{certificate_pem}");
             return Ok(());
         }
@@ -271,14 +274,14 @@ impl MemberService {
                 .request_certificate(&keys.credentials, step.ca_digest)
                 .await?;
             if !pki::is_signed_by(&issued, certificate_pem, self.wall_time()) {
-                return Err("the issued certificate is not valid for the new CA".to_owned());
+                bail!("the issued certificate is not valid for the new CA");
             }
             keys.credentials
                 .replace_certificate(issued, *step.ca_digest.as_bytes());
         }
         if step.phase == Phase::DropOld {
             let new = keys.credentials.trusted(*step.ca_digest.as_bytes());
-            keys.credentials.authority_pem = new.ok_or("this host does not trust the new CA")?;
+            keys.credentials.authority_pem = new.context("this host does not trust the new CA")?;
             keys.authorities
                 .retain(|authority| fingerprint(authority) == Some(step.ca_digest));
         }
@@ -291,8 +294,8 @@ impl MemberService {
         &self,
         credentials: &Credentials,
         authority: Digest,
-    ) -> Result<String, String> {
-        let request = Request::for_existing_key(credentials).map_err(|error| error.to_string())?;
+    ) -> anyhow::Result<String> {
+        let request = Request::for_existing_key(credentials)?;
         let message = CertifyRequest {
             authority,
             csr_pem: request.csr_pem,
@@ -303,11 +306,11 @@ impl MemberService {
         let issued = self.ask_voters(wire::CERTIFY, &message, |issued| issued);
         issued
             .await
-            .ok_or_else(|| "failed to reach a voter that can sign with the new CA".to_owned())
+            .context("failed to reach a voter that can sign with the new CA")
     }
 
     /// Fetches a CA's certificate and key from another voter.
-    async fn fetch_authority(&self, wanted: Digest) -> Result<Authority, String> {
+    async fn fetch_authority(&self, wanted: Digest) -> anyhow::Result<Authority> {
         let accept = |response: AuthorityResponse| {
             let (certificate_pem, key_pem) = response?;
             let fetched = Authority {
@@ -320,7 +323,7 @@ impl MemberService {
         let fetched = self.ask_voters(wire::AUTHORITY, &(), accept);
         fetched
             .await
-            .ok_or_else(|| "failed to reach a voter that has the CA key".to_owned())
+            .context("failed to reach a voter that has the CA key")
     }
 
     /// Asks the other voters in turn until `accept` returns `Some` for a response.
@@ -344,13 +347,11 @@ impl MemberService {
 
     /// Saves the keys and then starts using them. In this order, a crash cannot revert the host to
     /// credentials that other members believe it has replaced.
-    async fn install_keys(&self, keys: Keys) -> Result<(), String> {
+    async fn install_keys(&self, keys: Keys) -> anyhow::Result<()> {
         let (local_host, to_save) = (Arc::clone(&self.local_host), keys.clone());
-        let written = run_blocking(move || local_host.save_keys(&to_save)).await;
-        written.map_err(|error| error.to_string())?;
+        run_blocking(move || local_host.save_keys(&to_save)).await?;
         if keys.credentials != self.key_store.lock().keys.credentials {
-            let renewed = self.replica.member().renew(&keys.credentials);
-            renewed.map_err(|error| error.to_string())?;
+            self.replica.member().renew(&keys.credentials)?;
         }
         let mut store = self.key_store.lock();
         store.issuer = keys.issuer();
@@ -409,7 +410,7 @@ impl MemberService {
         let mut keys = self.key_store.keys();
         keys.authorities.push(new_ca);
         if let Err(why) = self.install_keys(keys).await {
-            return refused(why);
+            return refused(format!("{why:#}"));
         }
         let write_request = WriteRequest {
             actor: message.actor.clone(),

@@ -1,7 +1,7 @@
 //! The messages from a host to the leader, with both the sending and the handling side.
 //!
-//! A host sends permit requests (a permit is a short lease to drain, restart or start the
-//! database), periodic health samples, and observations, which report its progress.
+//! A host sends permit requests, periodic health samples, and observations, which report its
+//! progress.
 
 use std::sync::PoisonError;
 use std::time::Duration;

@@ -382,6 +382,7 @@ pub async fn maintain_membership(
         let is_backing_off = |(at, _): &(Instant, String)| at.elapsed() <= KEYS_RETRY_DELAY;
         if !last_failure.as_ref().is_some_and(is_backing_off) {
             let why = member_service.reconcile_keys().await.err();
+            let why = why.map(|error| format!("{error:#}"));
             if let Some(why) = &why
                 && last_failure
                     .as_ref()

@@ -38,6 +38,7 @@ use aegis_updates_host::trust;
 use aegis_updates_host::trust::VerifiedRepository;
 use aegis_updates_raft::pki;
 use aegis_updates_raft::view::Role;
+use anyhow::anyhow;
 use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -96,10 +97,8 @@ pub trait LocalHost: Send + Sync + 'static {
         &self,
         _url: String,
         _origins: Vec<String>,
-    ) -> BoxFuture<'_, Result<Digest, String>> {
-        Box::pin(ready(
-            Err("this host does not support downloads".to_owned()),
-        ))
+    ) -> BoxFuture<'_, anyhow::Result<Digest>> {
+        Box::pin(ready(Err(anyhow!("this host does not support downloads"))))
     }
 
     /// Returns the digest of the binary inside the archive at `url`. See
@@ -108,7 +107,7 @@ pub trait LocalHost: Send + Sync + 'static {
         &self,
         request: InspectRequest,
         _origins: Vec<String>,
-    ) -> BoxFuture<'_, Result<Option<Digest>, String>> {
+    ) -> BoxFuture<'_, anyhow::Result<Option<Digest>>> {
         Box::pin(ready(Ok(Some(request.digest))))
     }
 
@@ -117,8 +116,8 @@ pub trait LocalHost: Send + Sync + 'static {
         &self,
         _sha256: Digest,
         _upload: Upload,
-    ) -> BoxFuture<'_, Result<Digest, String>> {
-        Box::pin(ready(Err("this host does not support uploads".to_owned())))
+    ) -> BoxFuture<'_, anyhow::Result<Digest>> {
+        Box::pin(ready(Err(anyhow!("this host does not support uploads"))))
     }
 
     /// Reads a release repository's metadata and verifies it against this host's root of trust. If
@@ -140,18 +139,18 @@ pub trait LocalHost: Send + Sync + 'static {
     }
 
     /// Returns the last lines of the database's log.
-    fn database_log(&self, _lines: usize) -> BoxFuture<'_, Result<Vec<String>, String>> {
-        Box::pin(ready(Err("this host has no database log".to_owned())))
+    fn database_log(&self, _lines: usize) -> BoxFuture<'_, anyhow::Result<Vec<String>>> {
+        Box::pin(ready(Err(anyhow!("this host has no database log"))))
     }
 
     /// Lists the copies of the database's data directory.
-    fn copies(&self) -> BoxFuture<'_, Result<Vec<CopyInfo>, String>> {
-        Box::pin(ready(Err("this host keeps no copies".to_owned())))
+    fn copies(&self) -> BoxFuture<'_, anyhow::Result<Vec<CopyInfo>>> {
+        Box::pin(ready(Err(anyhow!("this host keeps no copies"))))
     }
 
     /// Deletes a copy of the database's data directory.
-    fn delete_copy(&self, _copy: CopyId) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(ready(Err("this host keeps no copies".to_owned())))
+    fn delete_copy(&self, _copy: CopyId) -> BoxFuture<'_, anyhow::Result<()>> {
+        Box::pin(ready(Err(anyhow!("this host keeps no copies"))))
     }
 
     /// Whether this host's database may receive traffic.

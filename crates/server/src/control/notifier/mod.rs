@@ -1,5 +1,4 @@
-//! Sends notifications of major events, such as a plan (a rolling update) that starts, pauses,
-//! rolls back or ends.
+//! Sends notifications of major events, such as a plan that starts, pauses, rolls back or ends.
 //!
 //! The events come from the journal, the cluster's audit log. The leader delivers them to each
 //! receiver in order, and independently of the other receivers. It retries a message until it is

@@ -175,7 +175,7 @@ pub fn signature(secret: &str, unix_s: u64, body: &str) -> String {
     format!("t={unix_s},v1={}", hex::encode(tag))
 }
 
-async fn read_trimmed(file: &Path) -> Result<String, String> {
+async fn read_trimmed(file: &Path) -> Result<String, DeliveryError> {
     let path = file.to_owned();
     let text = files::run_blocking(move || files::read_text(&path)).await;
     let text = text.map_err(|error| format!("failed to read {}: {error}", file.display()))?;

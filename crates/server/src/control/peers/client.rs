@@ -1,7 +1,6 @@
 //! Sends a request to another member and waits for the response, with a timeout. The caller chooses
 //! the member and decides whether to retry.
 
-use std::fmt;
 use std::time::Duration;
 
 use aegis_updates_core::base::ids::MemberId;
@@ -16,11 +15,13 @@ use super::wire;
 use crate::control::service::{Unavailable, WriteError};
 
 /// Why a request to another member failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum PeerCallError {
     /// The member certainly did not act on the request, so it is safe to retry.
+    #[error("{0}")]
     NotProcessed(String),
     /// The member may have acted on the request.
+    #[error("{0}")]
     OutcomeUnknown(String),
 }
 
@@ -32,9 +33,8 @@ pub(crate) async fn fetch_chunk(
     peers: &PeerClient,
     to: MemberId,
     request: &wire::ChunkRequest,
-) -> Result<Piece, String> {
-    let response = post(peers, to, wire::CHUNK, request, CHUNK_TIMEOUT).await;
-    let response = response.map_err(|error| error.to_string())?;
+) -> Result<Piece, PeerCallError> {
+    let response = post(peers, to, wire::CHUNK, request, CHUNK_TIMEOUT).await?;
     let size = response.headers().get(wire::SIZE_HEADER);
     Ok(Piece {
         size: size.and_then(|size| size.to_str().ok()?.parse().ok()),
@@ -51,7 +51,7 @@ pub async fn request<A: Serialize, T: DeserializeOwned>(
     within: Duration,
 ) -> Result<T, PeerCallError> {
     let response = post(peers, to, path, request, within).await?;
-    wire::decode(response.body()).map_err(PeerCallError::OutcomeUnknown)
+    wire::decode(response.body()).map_err(|error| PeerCallError::OutcomeUnknown(error.to_string()))
 }
 
 async fn post<A: Serialize>(
@@ -61,7 +61,8 @@ async fn post<A: Serialize>(
     message: &A,
     within: Duration,
 ) -> Result<Response<Bytes>, PeerCallError> {
-    let body = wire::encode(message).map_err(PeerCallError::NotProcessed)?;
+    let body =
+        wire::encode(message).map_err(|error| PeerCallError::NotProcessed(error.to_string()))?;
     let request = Request::builder()
         .method(Method::POST)
         .uri(path)
@@ -87,16 +88,6 @@ async fn post<A: Serialize>(
     }
     Ok(response)
 }
-
-impl fmt::Display for PeerCallError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotProcessed(reason) | Self::OutcomeUnknown(reason) => f.write_str(reason),
-        }
-    }
-}
-
-impl std::error::Error for PeerCallError {}
 
 impl From<PeerCallError> for WriteError {
     fn from(error: PeerCallError) -> Self {

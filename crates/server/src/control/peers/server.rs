@@ -10,6 +10,7 @@ use std::time::Duration;
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::base::limits::BACKUP_SIZE_MAX;
 use aegis_updates_raft::network::{Body, Handler, JOIN, PeerIdentity};
+use futures_util::FutureExt as _;
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
@@ -37,10 +38,10 @@ pub fn handler(cell: ServiceCell) -> Handler {
     Arc::new(move |from, request| {
         let cell = cell.clone();
         let task = runtime.spawn(async move {
-            let Some(member_service) = cell.get().cloned() else {
+            let Some(service) = cell.get().cloned() else {
                 return text_response(StatusCode::SERVICE_UNAVAILABLE, "this member is starting");
             };
-            dispatch(member_service, from, request).await
+            dispatch(service, from, request).await
         });
         // Cancel the task if the peer disconnects.
         let task = AbortOnDropHandle::new(task);
@@ -54,7 +55,7 @@ pub fn handler(cell: ServiceCell) -> Handler {
 }
 
 async fn dispatch(
-    member_service: Arc<MemberService>,
+    service: Arc<MemberService>,
     from: PeerIdentity,
     request: Request<Incoming>,
 ) -> Response<Body> {
@@ -74,7 +75,7 @@ async fn dispatch(
         }
     };
     if path == JOIN {
-        return handle(&body, |message| member_service.join(from, message)).await;
+        return handle(&body, |message| service.join(from, message)).await;
     }
     let PeerIdentity::Member(from) = from else {
         return text_response(
@@ -84,71 +85,56 @@ async fn dispatch(
     };
     let from = MemberId(from);
     match path.as_str() {
-        wire::SUBMIT => {
-            handle(&body, |message| {
-                member_service.handle_forwarded(from, message)
-            })
-            .await
-        }
-        wire::PERMIT => handle(&body, |message| member_service.handle_permit(from, message)).await,
-        wire::SAMPLE => {
-            handle(&body, async |message| {
-                member_service.handle_sample(from, message)
-            })
-            .await
-        }
+        wire::SUBMIT => handle(&body, |message| service.handle_forwarded(from, message)).await,
+        wire::PERMIT => handle(&body, |message| service.handle_permit(from, message)).await,
+        wire::SAMPLE => handle(&body, async |message| service.handle_sample(from, message)).await,
         wire::DISK => {
             handle(&body, async |fault| {
-                let replica = member_service.replica();
+                let replica = service.replica();
                 let state = replica.state();
                 replica.evidence().record_disk(&state, from, fault);
             })
             .await
         }
-        wire::EXPLAIN => handle(&body, async |()| member_service.handle_explain()).await,
-        wire::HOSTS => handle(&body, async |()| member_service.handle_hosts()).await,
-        wire::OWN_HOST => handle(&body, async |()| member_service.local_status()).await,
+        wire::EXPLAIN => handle(&body, async |()| service.handle_explain()).await,
+        wire::HOSTS => handle(&body, async |()| service.handle_hosts()).await,
+        wire::OWN_HOST => handle(&body, async |()| service.local_status()).await,
         wire::PREVIEW => {
             handle(&body, async |message| {
-                member_service.handle_preview(&message).await
+                service.handle_preview(&message).await
             })
             .await
         }
-        wire::HOST_CHECK => handle(&body, |message| member_service.check_release(message)).await,
-        wire::DATA_CAUTIONS => handle(&body, async |()| member_service.data_cautions().await).await,
-        wire::FORECAST => handle(&body, async |()| member_service.forecast().await).await,
-        wire::NO_PEERS => handle(&body, async |()| member_service.has_no_peers().await).await,
-        wire::SOURCES => {
-            handle(&body, |aliases| {
-                member_service.sources_towards(from, aliases)
+        wire::HOST_CHECK => handle(&body, |message| service.check_release(message)).await,
+        wire::DATA_CAUTIONS => handle(&body, async |()| service.data_cautions().await).await,
+        wire::FORECAST => handle(&body, async |()| service.forecast().await).await,
+        wire::NO_PEERS => handle(&body, async |()| service.has_no_peers().await).await,
+        wire::SOURCES => handle(&body, |aliases| service.sources_towards(from, aliases)).await,
+        wire::LOG => {
+            handle(&body, |lines| {
+                service.local_database_log(lines).map(wire::reply)
             })
             .await
         }
-        wire::LOG => handle(&body, |lines| member_service.local_database_log(lines)).await,
-        wire::COPIES => handle(&body, |()| member_service.local_copies()).await,
-        wire::DELETE_COPY => handle(&body, |copy| member_service.delete_local_copy(copy)).await,
-        wire::AUTHORITY => {
-            handle(&body, async |()| {
-                member_service.handle_authority_request(from)
+        wire::COPIES => handle(&body, |()| service.local_copies().map(wire::reply)).await,
+        wire::DELETE_COPY => {
+            handle(&body, |copy| {
+                service.delete_local_copy(copy).map(wire::reply)
             })
             .await
         }
-        wire::CERTIFY => {
-            handle(&body, async |message| {
-                member_service.certify(from, &message)
-            })
-            .await
-        }
+        wire::AUTHORITY => handle(&body, async |()| service.handle_authority_request(from)).await,
+        wire::CERTIFY => handle(&body, async |message| service.certify(from, &message)).await,
         wire::ROTATE_CA => {
             handle(&body, async |message| {
-                member_service.handle_rotate_ca(&message).await
+                service.handle_rotate_ca(&message).await
             })
             .await
         }
-        wire::CHUNK => serve_chunk(&member_service, &body).await,
+        wire::CHUNK => serve_chunk(&service, &body).await,
         wire::MEMBERSHIP => {
             handle(&body, async |message| {
-                member_service.handle_membership_request(&message).await
+                service.handle_membership_request(&message).await
             })
             .await
         }
@@ -160,15 +146,12 @@ async fn dispatch(
 }
 
 /// Serves a chunk of a release as a raw body. Encoding it as a message would double its size.
-async fn serve_chunk(member_service: &MemberService, body: &[u8]) -> Response<Body> {
+async fn serve_chunk(service: &MemberService, body: &[u8]) -> Response<Body> {
     let message: wire::ChunkRequest = match wire::decode(body) {
         Ok(message) => message,
-        Err(error) => return text_response(StatusCode::BAD_REQUEST, &error),
+        Err(error) => return text_response(StatusCode::BAD_REQUEST, &error.to_string()),
     };
-    let Some(chunk) = member_service
-        .read_chunk(message.sha256, message.offset)
-        .await
-    else {
+    let Some(chunk) = service.read_chunk(message.sha256, message.offset).await else {
         return text_response(
             StatusCode::NOT_FOUND,
             "this member does not have the requested release",
@@ -193,7 +176,7 @@ where
 {
     let message = match wire::decode(body) {
         Ok(message) => message,
-        Err(error) => return text_response(StatusCode::BAD_REQUEST, &error),
+        Err(error) => return text_response(StatusCode::BAD_REQUEST, &error.to_string()),
     };
     match wire::encode(&handler_fn(message).await) {
         Ok(bytes) => Response::new(full_body(bytes)),
@@ -213,7 +196,5 @@ fn text_response(status: StatusCode, reason: &str) -> Response<Body> {
 }
 
 fn full_body(bytes: Vec<u8>) -> Body {
-    Full::new(Bytes::from(bytes))
-        .map_err(|never| match never {})
-        .boxed()
+    BodyExt::boxed(Full::new(Bytes::from(bytes)).map_err(|never| match never {}))
 }

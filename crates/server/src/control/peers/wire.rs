@@ -287,13 +287,31 @@ pub struct Admitted {
     pub authority_pem: String,
 }
 
-pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, String> {
-    rmp_serde::to_vec_named(value)
-        .map_err(|error| format!("failed to encode a peer message: {error}"))
+/// Converts a result to its wire form, in which an error is its message with all causes.
+pub fn reply<T>(result: anyhow::Result<T>) -> Result<T, String> {
+    result.map_err(|error| format!("{error:#}"))
 }
 
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    msgpack::decode(bytes).map_err(|error| format!("failed to decode a peer message: {error}"))
+/// The inverse of `reply`.
+pub fn from_reply<T>(reply: Result<T, String>) -> anyhow::Result<T> {
+    reply.map_err(anyhow::Error::msg)
+}
+
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CodecError {
+    #[error("failed to encode a peer message: {0}")]
+    Encode(rmp_serde::encode::Error),
+    #[error("failed to decode a peer message: {0}")]
+    Decode(rmp_serde::decode::Error),
+}
+
+pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
+    rmp_serde::to_vec_named(value).map_err(CodecError::Encode)
+}
+
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
+    msgpack::decode(bytes).map_err(CodecError::Decode)
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use std::time::Duration;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::launch::{Launch, argument};
 use aegis_updates_host::process::proc;
+use anyhow::{Context as _, bail};
 
 use super::profile::{Profile, is_loopback};
 use crate::config::Config;
@@ -48,21 +49,21 @@ pub(crate) struct VersionLink {
 /// Finds the database that listens on `port`. Without a port, finds all Aegis servers by their
 /// binary's name, or else all databases that have a profile, or else the one on the default port.
 /// They are sorted by port.
-pub(crate) fn find_databases(port: Option<u16>) -> Result<Vec<RunningDatabase>, String> {
-    let proc_error = |error: std::io::Error| format!("failed to read /proc: {error}");
+pub(crate) fn find_databases(port: Option<u16>) -> anyhow::Result<Vec<RunningDatabase>> {
+    const UNREADABLE: &str = "failed to read /proc";
     let mut pids = Vec::new();
     if port.is_none() {
-        pids = proc::processes().map_err(proc_error)?;
+        pids = proc::processes().context(UNREADABLE)?;
         pids.retain(|pid| has_database_name(*pid));
         if pids.is_empty() {
-            pids = proc::processes().map_err(proc_error)?;
+            pids = proc::processes().context(UNREADABLE)?;
             pids.retain(|pid| serves_with_profile(*pid));
         }
     }
     if pids.is_empty() {
         pids.extend(
             proc::listening(port.unwrap_or(DEFAULT_PORT))
-                .map_err(proc_error)?
+                .context(UNREADABLE)?
                 .pid,
         );
     }
@@ -73,13 +74,13 @@ pub(crate) fn find_databases(port: Option<u16>) -> Result<Vec<RunningDatabase>, 
     databases.sort_by_key(|database| database.port);
     match port {
         _ if !databases.is_empty() => Ok(databases),
-        Some(port) => Err(format!(
+        Some(port) => bail!(
             "found no process listening on port {port}; if it belongs to another user, run as root"
-        )),
-        None => Err(format!(
+        ),
+        None => bail!(
             "found no {BINARY_NAME} process, and no process visible to this user listens on port {DEFAULT_PORT}; \
              specify the database's port with --port"
-        )),
+        ),
     }
 }
 

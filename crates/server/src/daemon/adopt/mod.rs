@@ -28,6 +28,7 @@ use aegis_updates_host::process::launch::Launch;
 use aegis_updates_host::process::proc;
 use aegis_updates_host::storage::files;
 use aegis_updates_host::storage::files::io_context;
+use anyhow::{anyhow, bail};
 use toml::{Table, Value};
 
 use self::discovery::{RunningDatabase, VersionLink, executes, find_databases};
@@ -86,7 +87,7 @@ struct Network {
 }
 
 /// Detects the databases and generates their configurations. Blocking.
-pub fn adopt(options: &AdoptOptions) -> Result<Adoption, String> {
+pub fn adopt(options: &AdoptOptions) -> anyhow::Result<Adoption> {
     let installed = installed_configs();
     let (databases, left_out) = match options.set_up {
         true => selection::select(options.port, &installed)?,
@@ -153,7 +154,7 @@ pub fn adopt(options: &AdoptOptions) -> Result<Adoption, String> {
         };
         generate(database, detected, path, existing.is_some(), &network)
     });
-    let configs = configs.collect::<Result<_, String>>()?;
+    let configs = configs.collect::<anyhow::Result<_>>()?;
     Ok(Adoption { configs, left_out })
 }
 
@@ -168,30 +169,30 @@ fn describes(config: &Config, database: &RunningDatabase) -> bool {
 }
 
 /// Fails unless a working configuration can be generated for the database.
-fn check_supported(database: &RunningDatabase) -> Result<(), String> {
+fn check_supported(database: &RunningDatabase) -> anyhow::Result<()> {
     let (binary, port) = (database.binary.display(), database.port);
     claims::check(database).map_err(|why| {
-        format!("cannot adopt the process on port {port}: {why}. Nothing was changed. To select another database, add --port")
+        anyhow!("cannot adopt the process on port {port}: {why}. Nothing was changed. To select another database, add --port")
     })?;
     if let Some(mode) = database
         .profile
         .as_ref()
         .and_then(|_| unsupported_mode(database.pid))
     {
-        return Err(format!(
+        bail!(
             "Valkey on port {port} runs in {mode} mode, which aegis-updates does not support. Nothing was changed"
-        ));
+        );
     }
     let has_unit = matches!(database.manager, DetectedManager::Systemd { .. });
     match &database.profile {
-        None if !database.is_aegis() => Err(format!(
+        None if !database.is_aegis() => bail!(
             "`adopt` does not know the database {binary} on port {port}; it recognizes Aegis, etcd and Valkey. \
              Write the configuration manually; `aegis-updates config example` prints a template"
-        )),
-        Some(profile) if profile.hides_launch && !has_unit => Err(format!(
+        ),
+        Some(profile) if profile.hides_launch && !has_unit => bail!(
             "Valkey on port {port} has overwritten its arguments with a process title, so the daemon could not \
              restart it. Add `set-proc-title no` to its configuration file, restart it and run `adopt` again"
-        )),
+        ),
         _ => Ok(()),
     }
 }
@@ -213,7 +214,7 @@ fn generate(
     path: PathBuf,
     is_adopted: bool,
     network: &Network,
-) -> Result<GeneratedConfig, String> {
+) -> anyhow::Result<GeneratedConfig> {
     let mut summary = database.describe();
     let node_id = argument(&database.launch.arguments, &["--node-id"]);
     let tls_certificate = database.tls_certificate();
@@ -334,7 +335,7 @@ fn generate(
         node: detected,
         install_note,
         summary,
-        config: toml::to_string(&document).map_err(|error| error.to_string())?,
+        config: toml::to_string(&document)?,
         environment,
         environment_login: credentials::from_environment(&database.launch),
     })
@@ -403,7 +404,7 @@ fn configure_manager(
     database_table: &mut Table,
     database: &RunningDatabase,
     config: &Path,
-) -> Result<Option<(PathBuf, String)>, String> {
+) -> anyhow::Result<Option<(PathBuf, String)>> {
     match &database.manager {
         DetectedManager::Systemd { unit } => {
             set_string(database_table, "manager", "systemd");
@@ -419,12 +420,12 @@ fn configure_manager(
             }
         }
         DetectedManager::Other { program } => {
-            return Err(format!(
+            bail!(
                 "the database (PID {}) is managed by `{program}`, which `adopt` does not support. Write \
                  the configuration manually with database.manager = \"command\"; \
                  `aegis-updates config example` prints a template",
                 database.pid
-            ));
+            );
         }
         DetectedManager::Builtin
         | DetectedManager::Unmanaged

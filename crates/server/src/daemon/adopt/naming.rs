@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_host::process::launch::argument;
 use aegis_updates_host::storage::files;
+use anyhow::bail;
 
 use super::AdoptOptions;
 use super::discovery::RunningDatabase;
@@ -18,13 +19,13 @@ pub(super) fn assign(
     databases: &[RunningDatabase],
     options: &AdoptOptions,
     installed: &Installed,
-) -> Result<Vec<(String, PathBuf)>, String> {
+) -> anyhow::Result<Vec<(String, PathBuf)>> {
     let has_defaults = options.name.is_none() && options.config == Path::new(DEFAULT_PATH);
     let ports: Vec<u16> = databases.iter().map(|database| database.port).collect();
     if databases.len() > 1 && !has_defaults {
-        return Err(format!(
+        bail!(
             "found databases on ports {ports:?}; select one with --port, or omit --name and --config to adopt all"
-        ));
+        );
     }
     let host_name = host_name().unwrap_or_else(|| "node-1".to_owned());
     let own_names: Vec<_> = databases
@@ -69,9 +70,9 @@ pub(super) fn assign(
     });
     let assigned: Vec<_> = assigned.collect();
     match assigned.iter().find(|it| !is_unique(*it, &assigned)) {
-        Some((name, _)) => Err(format!(
+        Some((name, _)) => bail!(
             "two databases would be named {name}. Nothing was changed. Select one with --port"
-        )),
+        ),
         None => Ok(assigned),
     }
 }

@@ -10,6 +10,7 @@ use aegis_updates_host::process::detect::DetectedManager;
 use aegis_updates_host::process::launch::argument;
 use aegis_updates_host::process::{proc, relocation};
 use aegis_updates_host::storage::files;
+use anyhow::{anyhow, bail};
 use serde::Deserialize;
 
 use super::discovery::{RunningDatabase, bound_ip, executes};
@@ -37,7 +38,7 @@ pub struct DetectedNode {
 
 impl DetectedNode {
     /// Creates the node's own copy of a shared binary. Keeps a file that a daemon already manages.
-    pub async fn copy_binary(&self, config: &Config) -> Result<(), String> {
+    pub async fn copy_binary(&self, config: &Config) -> anyhow::Result<()> {
         let path = &config.database.install_path;
         let is_own = path.canonicalize().is_ok_and(|path| path == self.binary);
         if config.database.shared_path.is_none() || is_own || executes(self.pid, path) {
@@ -45,40 +46,42 @@ impl DetectedNode {
         }
         // The copy from an interrupted run can be of a binary that was replaced since.
         if !marker::path(path).exists() {
-            files::remove_durably(path).map_err(|error| format!("{error}: {}", error.source))?;
+            files::remove_durably(path)?;
         }
-        relocation::copy_running_binary(self.pid, path).await
+        relocation::copy_running_binary(self.pid, path)
+            .await
+            .map_err(|error| anyhow!(error))
     }
 }
 
 /// Fails unless all of the database's cluster runs on this host. Separate aegis-updates clusters
 /// could take all of its nodes down at once.
-pub(super) fn check_single_host(database: &RunningDatabase) -> Result<(), String> {
+pub(super) fn check_single_host(database: &RunningDatabase) -> anyhow::Result<()> {
     let reason = match remote_peer(&database.launch.arguments) {
         _ if database.profile.is_some() => "is not Aegis, so its peers are unknown".to_owned(),
         Some(peer) => format!("has the peer {peer}, which is not on this host"),
         None => return Ok(()),
     };
-    Err(format!(
+    bail!(
         "`--set-up` forms a cluster on one host, but the database on port {} {reason}. Nothing was changed. Run \
          `aegis-updates adopt` on each host, which prints the next steps",
         database.port
-    ))
+    )
 }
 
 /// Fails if a node that does not run on this host has joined the database. Only the node that joins
 /// needs `--peers`, so the database's own arguments do not show it.
-pub(super) fn check_joined_peers(database: &RunningDatabase) -> Result<(), String> {
+pub(super) fn check_joined_peers(database: &RunningDatabase) -> anyhow::Result<()> {
     // Nodes join over plain HTTP.
     if database.tls_certificate().is_some() {
         return Ok(());
     }
     let port = database.port;
     let response = database.get("/api/v1/cluster/peers", PEER_LIST_TIMEOUT);
-    let response = response.map_err(|error| error.to_string());
+    let response = response.map_err(anyhow::Error::from);
     let peers = response.and_then(|it| parse_peers(&it)).map_err(|why| {
-        format!(
-            "failed to read the peers of the database on port {port}: {why}. Nothing was changed. Repeat \
+        anyhow!(
+            "failed to read the peers of the database on port {port}: {why:#}. Nothing was changed. Repeat \
              the command once the database responds"
         )
     })?;
@@ -95,12 +98,12 @@ pub(super) fn check_joined_peers(database: &RunningDatabase) -> Result<(), Strin
             .any(is_local)
         {
             let removal = removal_command((bound_ip(&database.launch.arguments), port).into(), &id);
-            return Err(format!(
+            bail!(
                 "`--set-up` forms a cluster on one host, but a node that does not run on this host has joined the \
                  database on port {port}, as {address}. Nothing was changed. If that is a stopped node of this host, \
                  start it. If it is on another host, run `aegis-updates adopt` on each host. If it is permanently \
                  gone, run `{removal}` and repeat the set-up"
-            ));
+            );
         }
     }
     Ok(())
@@ -127,14 +130,14 @@ struct Peer {
 }
 
 /// Parses an HTTP response with Aegis's peer list.
-fn parse_peers(response: &str) -> Result<Vec<Peer>, String> {
+fn parse_peers(response: &str) -> anyhow::Result<Vec<Peer>> {
     let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
     match head.split(' ').nth(1) {
-        Some("200") => serde_json::from_str(body).map_err(|error| error.to_string()),
+        Some("200") => Ok(serde_json::from_str(body)?),
         // A server that requires a login, or lacks an admin, rejects every join too.
         Some("401" | "503") => Ok(Vec::new()),
-        Some(status) => Err(format!("HTTP status {status}")),
-        None => Err("the response is incomplete".to_owned()),
+        Some(status) => bail!("HTTP status {status}"),
+        None => Err(anyhow!("the response is incomplete")),
     }
 }
 

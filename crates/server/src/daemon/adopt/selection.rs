@@ -3,6 +3,7 @@
 
 use aegis_updates_host::process::detect::DetectedManager;
 use aegis_updates_host::process::launch::argument;
+use anyhow::bail;
 
 use super::describes;
 use super::discovery::{RunningDatabase, find_databases};
@@ -12,7 +13,7 @@ use super::naming::Installed;
 pub(super) fn select(
     port: Option<u16>,
     installed: &Installed,
-) -> Result<(Vec<RunningDatabase>, Vec<u16>), String> {
+) -> anyhow::Result<(Vec<RunningDatabase>, Vec<u16>)> {
     let mut databases = find_databases(port)?;
     if port.is_some() {
         let others = find_databases(None).unwrap_or_default().into_iter();
@@ -31,11 +32,11 @@ pub(super) fn select(
                 it.user_name()
             )
         };
-        return Err(format!(
+        bail!(
             "different users run the databases on this host, so they may not form one cluster. Nothing was \
              changed. Run the command for each node that you want to include:{}",
             databases.iter().map(line).collect::<String>()
-        ));
+        );
     };
     let (selected, others): (Vec<_>, Vec<_>) = databases
         .into_iter()

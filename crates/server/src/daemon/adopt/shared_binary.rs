@@ -11,6 +11,7 @@ use aegis_updates_host::process::systemd::{drop_in_command, shell_quote};
 use aegis_updates_host::process::{pm2_shell_command, proc, relocation};
 use aegis_updates_host::storage::files::{self, io_context};
 use aegis_updates_host::storage::guarded;
+use anyhow::bail;
 use toml_edit::{DocumentMut, value};
 
 use super::discovery::{RunningDatabase, executes};
@@ -30,7 +31,7 @@ pub fn own_path(
     set_up: bool,
     existing: Option<&Config>,
     installed: &Installed,
-) -> Result<Option<PathBuf>, String> {
+) -> anyhow::Result<Option<PathBuf>> {
     let others = proc::others_running_same_binary(database.pid).into_iter();
     let others: Vec<_> = others
         .filter_map(|pid| RunningDatabase::read(pid, None))
@@ -57,7 +58,7 @@ pub fn own_path(
         Some(Ok(())) if set_up => return Ok(Some(own)),
         Some(Ok(())) => "Run `aegis-updates adopt --set-up`. It restarts nothing, and each node moves to its own \
                          copy during its first roll, which protects its data.\n\n".to_owned(),
-        Some(Err(why)) => format!("`--set-up` cannot separate them: {why}.\n\n"),
+        Some(Err(why)) => format!("`--set-up` cannot separate them: {why:#}.\n\n"),
         None => String::new(),
     };
     let warning = match database.profile {
@@ -68,20 +69,20 @@ pub fn own_path(
         }
     };
     let steps: Vec<String> = nodes.iter().map(|node| instructions(node)).collect();
-    Err(format!(
+    bail!(
         "several databases share {}, so they cannot be updated one at a time. Nothing was changed.\n\n\
          {advice}To separate them manually, follow these steps as root, and then run `aegis-updates adopt` again. Each \
          step restarts one database, so wait until it is healthy before the next.{warning}\n\n{}",
         database.binary.display(),
         steps.join("\n\n")
-    ))
+    )
 }
 
 /// Fails if a new node runs a file that another node's updates would still replace after the set-up.
 pub(super) fn check_not_private(
     databases: &[RunningDatabase],
     installed: &Installed,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let is_new = |it: &&RunningDatabase| !installed.iter().any(|(_, config)| describes(config, it));
     for (path, owner) in installed {
         let (name, binary) = (&owner.node.name, &owner.database.install_path);
@@ -96,13 +97,13 @@ pub(super) fn check_not_private(
             None if databases.iter().any(|it| describes(owner, it)) => continue,
             None => format!("Start {name}, so that both can get a copy"),
         };
-        return Err(format!(
+        bail!(
             "the database on port {} runs {}, which an update of {name} replaces. Nothing was changed. {remedy}. \
              If it is {name} itself, correct database.address in {}",
             new.port,
             binary.display(),
             path.display()
-        ));
+        );
     }
     Ok(())
 }

@@ -71,7 +71,7 @@ async fn upload_artifact(call: Call, UploadBody(upload): UploadBody) -> Result<A
         .map(release_version)
         .transpose()?;
     let stored = core.store_artifact(sha256, upload).await;
-    let binary_digest = stored.map_err(|why| Kind::ArtifactRefused.problem(why))?;
+    let binary_digest = stored.map_err(|why| Kind::ArtifactRefused.problem(format!("{why:#}")))?;
     if let Some(version) = version {
         // If the digests differ, the upload is an archive, and its own digest goes in the URL.
         let url = if binary_digest == sha256 {

@@ -235,9 +235,12 @@ fn parse_last_event_id(call: &Call) -> Result<Option<(u64, u32)>, Problem> {
     let Some(header_value) = call.headers.get("last-event-id") else {
         return Ok(None);
     };
-    let cursor: Result<JournalCursor, String> = header_value.to_str().unwrap_or_default().parse();
+    let cursor = header_value
+        .to_str()
+        .unwrap_or_default()
+        .parse::<JournalCursor>();
     let JournalCursor(index, ordinal) =
-        cursor.map_err(|error| Kind::MalformedPlace.problem(error))?;
+        cursor.map_err(|error| Kind::MalformedPlace.problem(format!("{error:#}")))?;
     Ok(Some((index, ordinal)))
 }
 

@@ -1,5 +1,5 @@
-//! Routes for holds. A hold blocks rolling updates ("rolls") for a limited time, for example during
-//! an incident or a holiday.
+//! Routes for holds. A hold blocks rolling updates for a limited time, for example during an
+//! incident or a holiday.
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::cluster::{ActiveHold, HoldRequest, Holds, ReleaseHoldRequest};

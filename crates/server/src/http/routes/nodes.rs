@@ -77,8 +77,11 @@ async fn logs(call: Call) -> Result<DatabaseLog, Problem> {
         .node(&name)?
         .member;
     let lines = core.database_log(member, limit).await;
-    let read_error =
-        |why| Kind::NoLog.problem(format!("failed to read the database log of {name}: {why}"));
+    let read_error = |why| {
+        Kind::NoLog.problem(format!(
+            "failed to read the database log of {name}: {why:#}"
+        ))
+    };
     Ok(DatabaseLog {
         lines: lines.map_err(read_error)?,
     })
@@ -107,7 +110,7 @@ async fn delete_copy(call: Call) -> Result<WriteOutcome, Problem> {
         return Err(Kind::UnknownCopy.problem(format!("{name} has no copy with this ID")));
     };
     core.delete_copy(member, copy.id).await.map_err(|why| {
-        Kind::CopyNotDeleted.problem(format!("failed to delete copy {id} on {name}: {why}"))
+        Kind::CopyNotDeleted.problem(format!("failed to delete copy {id} on {name}: {why:#}"))
     })?;
     let (by, reason) = (state.name_of(&call.principal), call.reason.as_deref());
     tracing::info!(node = %name, copy = id, by, reason, "deleted a data-directory copy");
@@ -120,7 +123,7 @@ async fn list_copies(
     member: MemberId,
 ) -> Result<Vec<CopyInfo>, Problem> {
     call.api.core.copies(member).await.map_err(|why| {
-        Kind::CopiesUnavailable.problem(format!("failed to list the copies of {name}: {why}"))
+        Kind::CopiesUnavailable.problem(format!("failed to list the copies of {name}: {why:#}"))
     })
 }
 
@@ -160,8 +163,7 @@ async fn clear(call: Call) -> Result<WriteOutcome, Problem> {
     Ok(call.submit(ClearDrift { node }).await?.into())
 }
 
-/// Frees the slot (one unit of `max_unavailable`) that an unreachable host holds, without that
-/// host's confirmation.
+/// Frees the slot that an unreachable host holds, without that host's confirmation.
 async fn release_slot(call: Call, body: ReleaseSlot) -> Result<WriteOutcome, Problem> {
     let node = call.node()?;
     require_reason(&call, "release a slot without the host's confirmation")?;

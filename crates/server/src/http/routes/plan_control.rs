@@ -1,6 +1,6 @@
-//! Routes that control an existing plan (a rolling update, restart or drain): approve, pause,
-//! resume, cancel, roll back, override a safety check (gate), restore database backups, and retry
-//! or skip a node. Two GET routes list a plan's approvals and its database backups.
+//! Routes that control an existing plan: approve, pause, resume, cancel, roll back, override a
+//! safety check, restore database backups, and retry or skip a node. Two GET routes list a plan's
+//! approvals and its database backups.
 //!
 //! A repeated request that changes nothing also returns 200.
 

@@ -1,5 +1,5 @@
-//! Validates a request to create a plan (an update, restart or drain) and converts it to a `Spec`.
-//! Plan creation, preview and dry runs all use it.
+//! Validates a request to create a plan and converts it to a `Spec`. Plan creation, preview and dry
+//! runs all use it.
 
 use std::collections::BTreeSet;
 
@@ -194,8 +194,7 @@ fn check_no_release(body: &CreatePlan) -> Result<(), Problem> {
     }
 }
 
-/// Resolves the request's `scope` (a named group of nodes), `nodes` and `labels` to node names.
-/// `None` means all nodes.
+/// Resolves the request's `scope`, `nodes` and `labels` to node names. `None` means all nodes.
 async fn select_nodes(
     call: &Call,
     body: &CreatePlan,

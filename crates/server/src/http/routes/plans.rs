@@ -1,5 +1,4 @@
-//! Read-only routes for plans (rolling updates, restarts and drains): list, show, explain what a
-//! plan is waiting for, preview and dry run.
+//! Read-only routes for plans: list, show, explain what a plan is waiting for, preview and dry run.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Routes for quarantined releases, which no plan may install ("roll"). A release is quarantined
+//! Routes for quarantined releases, which no plan may install. A release is quarantined
 //! automatically or by an operator.
 
 use aegis_updates_api::WriteOutcome;

@@ -21,8 +21,8 @@ routes! {
 
 async fn get(call: Call) -> Result<Records, Problem> {
     let current_state = call.read().await?.state;
-    // Export the state as of the newest state snapshot (a digest signed by a majority) if this
-    // member still has it, and otherwise the current state.
+    // Export the state as of the newest state snapshot if this member still has it, and otherwise
+    // the current state.
     let snapshot_state = call.api.core.fenced_state();
     let newest_snapshot_state =
         snapshot_state.filter(|(id, _)| current_state.snapshots.keys().next_back() == Some(id));

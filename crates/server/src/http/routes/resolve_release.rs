@@ -366,7 +366,7 @@ async fn release_from_url(
         Some(explicit_digest) => explicit_digest,
         None => {
             let published = call.api.core.published_digest(url.clone()).await;
-            published.map_err(|why| Kind::NoDigest.problem(why))?
+            published.map_err(|why| Kind::NoDigest.problem(format!("{why:#}")))?
         }
     };
     let is_given_upload = url_origin == GIVEN_URL && url.starts_with("upload:");
@@ -381,7 +381,8 @@ async fn release_from_url(
             may_store: call.principal.role().includes(Role::Operator),
         };
         let binary_digest = call.api.core.binary_digest_in_archive(request).await;
-        let binary_digest = binary_digest.map_err(|why| Kind::ArtifactRefused.problem(why))?;
+        let binary_digest =
+            binary_digest.map_err(|why| Kind::ArtifactRefused.problem(format!("{why:#}")))?;
         let still_fetching = || Kind::BeingFetched.problem("the archive is still being downloaded");
         let binary_digest = binary_digest.ok_or_else(still_fetching)?;
         if binary_digest != sha256 {

@@ -1,6 +1,5 @@
 //! Routes that create and execute a plan in one request: drain a node, continue an ended update on
-//! the remaining nodes, supersede a plan with another, and update one scope (a named group of
-//! nodes).
+//! the remaining nodes, supersede a plan with another, and update one scope.
 //!
 //! The plan is previewed first, so a request that would be rejected fails before anything is
 //! written.

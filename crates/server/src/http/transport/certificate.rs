@@ -7,6 +7,7 @@ use std::time::SystemTime;
 
 use aegis_updates_host::storage::files::read_pem;
 use aegis_updates_raft::pki;
+use anyhow::{Context as _, anyhow};
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject as _;
@@ -32,7 +33,7 @@ struct LoadedPair {
 
 impl Certificate {
     /// Loads the certificate and key. The error names the file at fault. Blocks on file I/O.
-    pub fn read(certificate: &Path, key: &Path) -> Result<Arc<Self>, String> {
+    pub fn read(certificate: &Path, key: &Path) -> anyhow::Result<Arc<Self>> {
         Ok(Arc::new(Self {
             current: RwLock::new(LoadedPair::load(certificate, key)?),
             certificate: certificate.to_owned(),
@@ -43,9 +44,9 @@ impl Certificate {
     /// Reloads both files, and returns true if the certificate changed. On error, for example if
     /// only one of the files has been replaced so far, the current pair stays in use. Blocks on
     /// file I/O.
-    pub fn refresh(&self) -> Result<bool, String> {
+    pub fn refresh(&self) -> anyhow::Result<bool> {
         let reloaded = LoadedPair::load(&self.certificate, &self.key)?;
-        let mut active_pair = self.current.write().map_err(|error| error.to_string())?;
+        let mut active_pair = self.current.write().map_err(|error| anyhow!("{error}"))?;
         let is_new = active_pair.chain != reloaded.chain;
         *active_pair = reloaded;
         Ok(is_new)
@@ -57,11 +58,10 @@ impl Certificate {
     }
 
     /// Returns a TLS acceptor that uses the most recently loaded certificate for each handshake.
-    pub fn acceptor(self: &Arc<Self>) -> Result<TlsAcceptor, String> {
+    pub fn acceptor(self: &Arc<Self>) -> anyhow::Result<TlsAcceptor> {
         let mut config =
             ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-                .with_safe_default_protocol_versions()
-                .map_err(|error| error.to_string())?
+                .with_safe_default_protocol_versions()?
                 .with_no_client_auth()
                 .with_cert_resolver(self.clone());
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -70,21 +70,17 @@ impl Certificate {
 }
 
 impl LoadedPair {
-    fn load(certificate: &Path, key: &Path) -> Result<Self, String> {
-        let file_error = |path: &Path, error: String| format!("{}: {error}", path.display());
-        let read =
-            |path: &Path| read_pem(path).map_err(|error| file_error(path, error.to_string()));
+    fn load(certificate: &Path, key: &Path) -> anyhow::Result<Self> {
+        let name = |path: &Path| path.display().to_string();
+        let read = |path: &Path| read_pem(path).with_context(|| name(path));
         let pem = read(certificate)?;
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-        let chain = chain.map_err(|error| file_error(certificate, error.to_string()))?;
+        let chain = chain.with_context(|| name(certificate))?;
         let private_key = PrivateKeyDer::from_pem_slice(read(key)?.as_bytes());
-        let private_key = private_key.map_err(|error| file_error(key, error.to_string()))?;
+        let private_key = private_key.with_context(|| name(key))?;
         let certified_key =
-            CertifiedKey::from_der(chain.clone(), private_key, &aws_lc_rs::default_provider());
-        let certified_key = certified_key.map_err(|error| {
-            let both = format!("{} and {}", certificate.display(), key.display());
-            format!("{both}: {error}")
-        })?;
+            CertifiedKey::from_der(chain.clone(), private_key, &aws_lc_rs::default_provider())
+                .with_context(|| format!("{} and {}", name(certificate), name(key)))?;
         Ok(Self {
             chain,
             certified_key: Arc::new(certified_key),
@@ -131,15 +127,15 @@ mod tests {
         let served = Certificate::read(&path_of("pem"), &path_of("key")).unwrap();
         let current_chain = || served.current.read().unwrap().chain.clone();
         let before = current_chain();
-        assert_eq!(served.refresh(), Ok(false));
+        assert!(!served.refresh().unwrap());
         // Only the certificate is replaced, so it does not match the key.
         std::fs::rename(path_of("new.pem"), path_of("pem")).unwrap();
-        let file_error = served.refresh().unwrap_err();
+        let file_error = served.refresh().unwrap_err().to_string();
         assert!(file_error.contains("key"), "{file_error}");
         assert_eq!(current_chain(), before);
         // Once the key is replaced too, the new pair is loaded.
         std::fs::rename(path_of("new.key"), path_of("key")).unwrap();
-        assert_eq!(served.refresh(), Ok(true));
+        assert!(served.refresh().unwrap());
         assert_ne!(current_chain(), before);
     }
 }

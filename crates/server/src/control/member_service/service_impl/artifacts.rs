@@ -6,13 +6,14 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_host::binary::fetch::peer_fetch::Piece;
 use aegis_updates_host::binary::fetch::upload::Upload;
 use aegis_updates_host::binary::inspect::InspectRequest;
+use anyhow::anyhow;
 use futures_util::future::BoxFuture;
 
 use crate::control::member_service::MemberService;
 use crate::control::service::ArtifactService;
 
 impl ArtifactService for MemberService {
-    fn published_digest(&self, url: String) -> BoxFuture<'_, Result<Digest, String>> {
+    fn published_digest(&self, url: String) -> BoxFuture<'_, anyhow::Result<Digest>> {
         self.local_host
             .published_digest(url, self.replica.origins())
     }
@@ -20,7 +21,7 @@ impl ArtifactService for MemberService {
     fn binary_digest_in_archive(
         &self,
         request: InspectRequest,
-    ) -> BoxFuture<'_, Result<Option<Digest>, String>> {
+    ) -> BoxFuture<'_, anyhow::Result<Option<Digest>>> {
         let origins = self.replica.origins();
         self.local_host.binary_digest_in_archive(request, origins)
     }
@@ -29,12 +30,14 @@ impl ArtifactService for MemberService {
         &self,
         sha256: Digest,
         upload: Upload,
-    ) -> BoxFuture<'_, Result<Digest, String>> {
+    ) -> BoxFuture<'_, anyhow::Result<Digest>> {
         if self.policy_allows_sharing() {
             return self.local_host.store_artifact(sha256, upload);
         }
         Box::pin(async move {
-            Err("the sharing policy is off, so no other member could fetch an upload; roll from a URL, or have an administrator run `aegis-updates policy sharing on`".to_owned())
+            Err(anyhow!(
+                "the sharing policy is off, so no other member could fetch an upload; roll from a URL, or have an administrator run `aegis-updates policy sharing on`"
+            ))
         })
     }
 

@@ -11,6 +11,7 @@ use aegis_updates_api::member::HostView;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::base::version;
 use aegis_updates_core::data::copy::{CopyId, CopyInfo};
+use anyhow::Context as _;
 use futures_util::future::{BoxFuture, join_all};
 
 use crate::control::member_service::MemberService;
@@ -51,15 +52,15 @@ impl MemberService {
         }
     }
 
-    pub async fn local_database_log(&self, lines: usize) -> Result<Vec<String>, String> {
+    pub async fn local_database_log(&self, lines: usize) -> anyhow::Result<Vec<String>> {
         self.local_host.database_log(lines).await
     }
 
-    pub async fn local_copies(&self) -> Result<Vec<CopyInfo>, String> {
+    pub async fn local_copies(&self) -> anyhow::Result<Vec<CopyInfo>> {
         self.local_host.copies().await
     }
 
-    pub async fn delete_local_copy(&self, copy: CopyId) -> Result<(), String> {
+    pub async fn delete_local_copy(&self, copy: CopyId) -> anyhow::Result<()> {
         self.local_host.delete_copy(copy).await
     }
 
@@ -106,21 +107,19 @@ impl HostService for MemberService {
         &self,
         member: MemberId,
         lines: usize,
-    ) -> BoxFuture<'_, Result<Vec<String>, String>> {
+    ) -> BoxFuture<'_, anyhow::Result<Vec<String>>> {
         Box::pin(async move {
             if member == self.replica.me() {
                 return self.local_database_log(lines).await;
             }
-            let (peers, within) = (
-                self.replica.member().peer_client(),
-                self.replica.timeouts().read,
-            );
+            let peers = self.replica.member().peer_client();
+            let within = self.replica.timeouts().read;
             let response = client::request(&peers, member, wire::LOG, &lines, within).await;
-            response.map_err(|why| format!("the node's daemon is unreachable: {why}"))?
+            wire::from_reply(response.context("the node's daemon is unreachable")?)
         })
     }
 
-    fn copies(&self, member: MemberId) -> BoxFuture<'_, Result<Vec<CopyInfo>, String>> {
+    fn copies(&self, member: MemberId) -> BoxFuture<'_, anyhow::Result<Vec<CopyInfo>>> {
         Box::pin(async move {
             if member == self.replica.me() {
                 return self.local_copies().await;
@@ -128,11 +127,11 @@ impl HostService for MemberService {
             let peers = self.replica.member().peer_client();
             let within = self.replica.timeouts().read;
             let response = client::request(&peers, member, wire::COPIES, &(), within).await;
-            response.map_err(|why| format!("the request to the node's daemon failed: {why}"))?
+            wire::from_reply(response.context("the request to the node's daemon failed")?)
         })
     }
 
-    fn delete_copy(&self, member: MemberId, copy: CopyId) -> BoxFuture<'_, Result<(), String>> {
+    fn delete_copy(&self, member: MemberId, copy: CopyId) -> BoxFuture<'_, anyhow::Result<()>> {
         Box::pin(async move {
             if member == self.replica.me() {
                 return self.delete_local_copy(copy).await;
@@ -140,7 +139,7 @@ impl HostService for MemberService {
             let peers = self.replica.member().peer_client();
             let response =
                 client::request(&peers, member, wire::DELETE_COPY, &copy, DELETE_TIMEOUT).await;
-            response.map_err(|why| format!("the request to the node's daemon failed: {why}"))?
+            wire::from_reply(response.context("the request to the node's daemon failed")?)
         })
     }
 

@@ -1,5 +1,5 @@
 //! Implements `StateService`, which reads and writes the cluster state, for `MemberService`. Writes
-//! go to the leader. The journal (the audit log) is read locally.
+//! go to the leader. The journal is read locally.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,9 +6,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_host::storage::files::read_pem;
-use aegis_updates_http_client::{TlsTrust, TrustedCertificates, builder, root_cause};
+use aegis_updates_http_client::{TlsTrust, builder, root_cause};
+use anyhow::anyhow;
 use reqwest::StatusCode;
+
+use crate::daemon::login::read_trust;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// etcd 3.3 serves only the second.
@@ -23,24 +25,18 @@ pub enum JsonApi {
 }
 
 /// Reads one key from the member at `url`. Blocking.
-pub fn detect(url: &str, ca_file: Option<&Path>) -> Result<JsonApi, String> {
+pub fn detect(url: &str, ca_file: Option<&Path>) -> anyhow::Result<JsonApi> {
     let trust = match ca_file {
-        Some(path) => {
-            let pem = read_pem(path).map_err(|error| format!("{}: {error}", path.display()))?;
-            let trusted = TrustedCertificates::from_pem(pem.as_bytes(), None);
-            TlsTrust::Custom(trusted.map_err(|error| format!("{}: {error}", path.display()))?)
-        }
+        Some(path) => read_trust(path, None)?,
         None if url.starts_with("https:") => TlsTrust::System,
         None => TlsTrust::NoCertificates,
     };
-    let run = || {
+    let run = || -> anyhow::Result<JsonApi> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build();
-        let result = runtime
-            .map_err(|error| error.to_string())?
-            .block_on(read(url, trust));
-        result.map_err(|error| root_cause(&error))
+        let result = runtime?.block_on(read(url, trust));
+        result.map_err(|error| anyhow!(root_cause(&error)))
     };
     // A runtime cannot start on a thread that already runs one.
     std::thread::scope(|scope| scope.spawn(run).join())

@@ -46,7 +46,7 @@ impl Profile {
 
     /// Returns the `[database.http]` table for the database at `url`, and adds the reason for that
     /// choice to `summary`. Sends a request to etcd.
-    pub fn choose_probes(&self, url: &str, summary: &mut Vec<String>) -> Result<Value, String> {
+    pub fn choose_probes(&self, url: &str, summary: &mut Vec<String>) -> anyhow::Result<Value> {
         if self.template != ETCD {
             return self.probes(self.template, url);
         }
@@ -56,13 +56,13 @@ impl Profile {
         self.probes(&template, url)
     }
 
-    fn probes(&self, template: &str, url: &str) -> Result<Value, String> {
+    fn probes(&self, template: &str, url: &str) -> anyhow::Result<Value> {
         let text = template.replace(EXAMPLE_URL, url);
         let text = text.replace(
             "http://{address}",
             &format!("{}://{{address}}", self.scheme),
         );
-        let profile: Table = toml::from_str(&text).map_err(|error| error.to_string())?;
+        let profile: Table = toml::from_str(&text)?;
         Ok(profile["database"]["http"].clone())
     }
 
@@ -142,12 +142,12 @@ impl Profile {
 ///
 /// Older versions serve the JSON probes without a login even with user authentication. That profile
 /// would fail the first update to a version that does not, so it needs proof that the API is open.
-fn etcd_template(api: Result<JsonApi, String>, uses_tls: bool) -> (String, Vec<String>) {
+fn etcd_template(api: anyhow::Result<JsonApi>, uses_tls: bool) -> (String, Vec<String>) {
     let reason = match api {
         Ok(JsonApi::Open { prefix }) => return (ETCD.replace("/v3/", prefix), Vec::new()),
         Ok(JsonApi::NeedsLogin) => "User authentication is enabled".to_owned(),
         Ok(JsonApi::Disabled) => "Its JSON API is disabled".to_owned(),
-        Err(why) => format!("Its JSON API could not be tested ({why})"),
+        Err(why) => format!("Its JSON API could not be tested ({why:#})"),
     };
     let mut notes = vec![format!(
         "{reason}, so the probes run etcdctl. To give it a login, write ETCDCTL_USER=NAME:PASSWORD to a file with \
@@ -211,7 +211,7 @@ mod tests {
             (Ok(JsonApi::Open { prefix: "/v3/" }), ETCD),
             (Ok(JsonApi::NeedsLogin), ETCDCTL),
             (Ok(JsonApi::Disabled), ETCDCTL),
-            (Err("timed out".to_owned()), ETCDCTL),
+            (Err(anyhow::anyhow!("timed out")), ETCDCTL),
         ] {
             let (template, _) = etcd_template(api, false);
             assert_eq!(template, expected);
