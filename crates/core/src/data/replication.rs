@@ -1,6 +1,6 @@
 //! Decides whether a node may have missed writes that its peers replicated, and when to report it.
 //!
-//! Aegis sends each write three times and never again. The host's *listener* stores the writes that
+//! Aegis sends each write three times and never again. The host's listener stores the writes that
 //! arrive while the database's port is closed, and its `Report` has the outcome. `Watch` finds the
 //! outages that no listener covered. Row counts do not show a missed update, and Aegis never
 //! replicates some writes, so a difference in them is only a `Note`.

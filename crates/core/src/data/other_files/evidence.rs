@@ -1,40 +1,59 @@
 //! Applies `rule` in the decision before a start. It asks for a trial only if a file is at stake.
+//!
+//! Every restore that it adds comes with a loss, so none runs without consent.
 
 use std::collections::BTreeSet;
 
-use super::rule::{Risk, Rollback, collapsed, filled_entries, has_log_name};
+use super::listing::has_log_name;
+use super::rule::{Risk, Rollback, collapsed, filled_entries};
 use super::{OtherFiles, PATH_PREFIX, entry_of};
 use crate::base::digest::Digest;
 use crate::data::OTHER_FILES;
 use crate::data::copy::{CopyId, CopyKind};
 use crate::data::decision::{Restore, Start};
 use crate::data::facts::{Facts, Files, Live, Question, Stop, Storage, Trial, TrialOutcome};
-use crate::data::reading::{Amount, Loss};
+use crate::data::reading::{Amount, Loss, merge};
 use crate::data::reasons::Hold;
 use crate::data::situation::Situation;
 use crate::data::unknown::Unknown;
 
-/// Returns what `start` would lose of these files, and adds the restores that such a loss entails.
-pub fn losses(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
+pub struct Judgement {
+    pub losses: Vec<Loss>,
+    /// The planned start, with the restores that the losses entail and the entries found safe.
+    pub start: Start,
+}
+
+impl Judgement {
+    fn new(start: Start, lost: Option<Amount>) -> Self {
+        let losses = Vec::from_iter(lost.map(|amount| Loss::new(OTHER_FILES, amount)));
+        Self { losses, start }
+    }
+}
+
+/// Returns what `start` would lose of these files.
+pub fn losses(facts: &Facts, start: &Start) -> Result<Judgement, Stop> {
+    let mut start = start.clone();
     if facts.layout.storage != Storage::Directory || start.restores_whole_directory {
-        return Ok(Vec::new());
+        return Ok(Judgement::new(start, None));
     }
     start.cleared_entries = facts
         .file_history
         .cleared([facts.writer, facts.task.target]);
     let missing = still_missing(facts, start)?;
-    let loss = if facts.survivors().is_some() && facts.live != Live::Stopped {
+    let Judgement { losses, start } = if facts.survivors().is_some() && facts.live != Live::Stopped
+    {
         // The rehearsal has passed, and the live stop shows more than another trial would.
-        None
+        Judgement::new(missing.start, None)
     } else if facts.task.is_rollback || facts.task.policy.restore_copy.is_some() {
-        roll_back(facts, start)?
+        roll_back(facts, missing.start)?
     } else {
-        go_forward(facts, start)?
+        go_forward(facts, missing.start)?
     };
-    match missing.or(loss) {
-        Some(loss) => Ok([vec![loss], cost_of_consent(facts)?].concat()),
-        None => Ok(Vec::new()),
+    let mut losses = merge(missing.losses, losses);
+    if !losses.is_empty() {
+        losses.extend(cost_of_consent(facts)?);
     }
+    Ok(Judgement { losses, start })
 }
 
 /// Returns a trial that has already run and cleanly stopped these binaries.
@@ -50,9 +69,9 @@ pub fn finished_trial<'a>(facts: &'a Facts, binaries: &[Digest]) -> Option<&'a T
 
 /// Returns what an unverified binary has emptied. Clients may have written since, so even the restore
 /// of those files needs consent.
-fn still_missing(facts: &Facts, start: &mut Start) -> Result<Option<Loss>, Stop> {
+fn still_missing(facts: &Facts, start: Start) -> Result<Judgement, Stop> {
     let Situation::Exposed { missing } = &facts.situation else {
-        return Ok(None);
+        return Ok(Judgement::new(start, None));
     };
     let known = missing.iter().find(|it| it.model == OTHER_FILES);
     let goes_back = facts.task.is_rollback && facts.writer != facts.task.target;
@@ -60,7 +79,7 @@ fn still_missing(facts: &Facts, start: &mut Start) -> Result<Option<Loss>, Stop>
         .targets_copy(CopyKind::BeforeUpdate)
         .filter(|_| goes_back)
     else {
-        return Ok(known.cloned());
+        return Ok(Judgement::new(start, known.map(|it| it.amount.clone())));
     };
     let paths = match known.map(|it| &it.amount) {
         Some(Amount::Files(paths)) => paths.clone(),
@@ -70,8 +89,9 @@ fn still_missing(facts: &Facts, start: &mut Start) -> Result<Option<Loss>, Stop>
             list(facts, Files::Live)?,
         ),
     };
-    restore(start, copy, paths.iter());
-    Ok((!paths.is_empty()).then(|| Loss::new(OTHER_FILES, Amount::ChangesSince(copy.clone()))))
+    let start = with_restore(start, copy, paths.iter());
+    let lost = (!paths.is_empty()).then(|| Amount::ChangesSince(copy.clone()));
+    Ok(Judgement::new(start, lost))
 }
 
 /// Returns the changes to further models that the consent would discard. With `--restore-copy` or
@@ -93,34 +113,35 @@ fn cost_of_consent(facts: &Facts) -> Result<Vec<Loss>, Stop> {
         .collect())
 }
 
-fn go_forward(facts: &Facts, start: &mut Start) -> Result<Option<Loss>, Stop> {
+fn go_forward(facts: &Facts, mut start: Start) -> Result<Judgement, Stop> {
     let binaries = [facts.writer, facts.task.target];
     if facts.writer == facts.task.target
         || facts.task.policy.skip_rehearsal
         || finished_trial(facts, &binaries).is_none()
             && filled_entries(list(facts, facts.files())?).is_empty()
     {
-        return Ok(None);
+        return Ok(Judgement::new(start, None));
     }
     // Without this trial, the files are still judged after the restart.
     let Some([old, new, ..]) = trial(facts, &binaries)?.map(|it| &it.stops[..]) else {
-        return Ok(None);
+        return Ok(Judgement::new(start, None));
     };
     start.cleared_entries = filled_entries(old);
     let lost = collapsed(old, new);
-    Ok((!lost.is_empty()).then(|| Loss::new(OTHER_FILES, Amount::Files(lost))))
+    let amount = (!lost.is_empty()).then_some(Amount::Files(lost));
+    Ok(Judgement::new(start, amount))
 }
 
-fn roll_back(facts: &Facts, start: &mut Start) -> Result<Option<Loss>, Stop> {
+fn roll_back(facts: &Facts, mut start: Start) -> Result<Judgement, Stop> {
     let (writer, target) = (facts.writer, facts.task.target);
     let restored = start.restored_copy().cloned();
     let is_running = facts.live != Live::Stopped;
     if restored.is_none() && writer == target || is_running && facts.task.policy.skip_rehearsal {
-        return Ok(None);
+        return Ok(Judgement::new(start, None));
     }
     let now = list(facts, facts.files())?;
     if restored.is_none() && filled_entries(now).is_empty() {
-        return Ok(None);
+        return Ok(Judgement::new(start, None));
     }
     let copy = restored
         .as_ref()
@@ -137,15 +158,15 @@ fn roll_back(facts: &Facts, start: &mut Start) -> Result<Option<Loss>, Stop> {
         target_reads_less: false,
     };
     let is_cleared =
-        |path: &&String| start.cleared_entries.contains(entry_of(path)) && !has_log_name(path);
+        |path: &&str| start.cleared_entries.contains(entry_of(path)) && !has_log_name(path);
     if rollback.suspects().iter().all(is_cleared) {
-        return Ok(None);
+        return Ok(Judgement::new(start, None));
     }
     if is_running {
         // A running database's files prove nothing. They are judged again after its stop.
         let Some([stopped, later @ ..]) = trial(facts, &[writer, target])?.map(|it| &it.stops[..])
         else {
-            return Ok(None);
+            return Ok(Judgement::new(start, None));
         };
         (rollback.now, rollback.after_writer, rollback.after_target) =
             (stopped, Some(stopped), later.first());
@@ -162,7 +183,7 @@ fn roll_back(facts: &Facts, start: &mut Start) -> Result<Option<Loss>, Stop> {
     let risks = rollback.risks();
     if risks.is_empty() {
         start.cleared_entries = rollback.safe_entries();
-        return Ok(None);
+        return Ok(Judgement::new(start, None));
     }
     let except = |kind| {
         risks
@@ -171,7 +192,7 @@ fn roll_back(facts: &Facts, start: &mut Start) -> Result<Option<Loss>, Stop> {
             .map(|(path, _)| path)
     };
     if let Some(copy) = copy.filter(|_| !is_running) {
-        restore(start, copy, except(Risk::Hidden));
+        start = with_restore(start, copy, except(Risk::Hidden));
     }
     let unread: Vec<String> = except(Risk::Mismatched)
         .filter(|it| rollback.now.contains_key(*it))
@@ -185,11 +206,15 @@ fn roll_back(facts: &Facts, start: &mut Start) -> Result<Option<Loss>, Stop> {
             unread,
         },
     };
-    Ok(Some(Loss::new(OTHER_FILES, amount)))
+    Ok(Judgement::new(start, Some(amount)))
 }
 
 /// Adds the restore of the entries that contain `paths`.
-fn restore<'a>(start: &mut Start, copy: &CopyId, paths: impl Iterator<Item = &'a String>) {
+fn with_restore<'a>(
+    mut start: Start,
+    copy: &CopyId,
+    paths: impl Iterator<Item = &'a String>,
+) -> Start {
     let mut entries: BTreeSet<String> = paths
         .map(|path| format!("{PATH_PREFIX}{}", entry_of(path)))
         .collect();
@@ -202,6 +227,7 @@ fn restore<'a>(start: &mut Start, copy: &CopyId, paths: impl Iterator<Item = &'a
             ..Restore::everything(copy)
         });
     }
+    start
 }
 
 fn list(facts: &Facts, files: Files) -> Result<&OtherFiles, Stop> {

@@ -3,14 +3,16 @@
 //! | Module | Content |
 //! |---|---|
 //! | `content` | How much a file holds, without knowing its format |
+//! | `listing` | How two listings of files differ |
 //! | `rule` | Which files an update or a rollback would lose |
 //! | `evidence` | The listings and trials that the decision gathers for that rule |
 //!
-//! The files are judged after a clean stop, which empties a log and saves every model. An *entry* is
+//! The files are judged after a clean stop, which empties a log and saves every model. An entry is
 //! the first component of a path, and is the unit that a binary knows and that a restore replaces.
 
 mod content;
 pub(super) mod evidence;
+mod listing;
 pub(super) mod rule;
 
 use std::collections::{BTreeMap, BTreeSet};

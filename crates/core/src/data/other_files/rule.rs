@@ -1,12 +1,23 @@
 //! Decides which files an update or a rollback would lose, from listings of the files.
+//!
+//! It changes no file. The caller reports every result as a loss that needs the operator's consent
+//! before any of these files is restored. An update loses the files that have `collapsed`.
+//! In a rollback, the first row that applies to a changed file is its `Case`:
+//!
+//! | Case | The file | Risk |
+//! |---|---|---|
+//! | `Renamed` | Is no log, and replaces a file of the copy under a name that the target ignores | `Unreadable`, under both names |
+//! | `IgnoredModel` | Has client writes, the target ignores it, and the writer's trial shows that it is no log | `Hidden` |
+//! | `IgnoredPossibleLog` | Has client writes, and the target ignores it | `Unreadable` |
+//! | `UnappliedLog` | Is a log with client writes, and the target reads fewer records | `Unreadable` |
+//! | `Destroyed` | Is emptied or deleted in the target's trial | `Unreadable` |
+//! | `LogOfRestoredModels` | Is a log with client writes or with content in the copy, and models are restored | `Mismatched` |
+//! | `Safe` | Is none of these | None |
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::content::Measure;
-use super::{OtherFile, OtherFiles, entry_of};
-
-/// The directory names and extensions that identify a log without a trial.
-const LOG_NAMES: [&str; 5] = ["oplog", "wal", "redo", "journal", "aof"];
+use super::listing::{emptied, family, filled, gained, has_log_name, is_text_log, used_entries};
+use super::{OtherFiles, entry_of};
 
 /// What is known about the files before a rollback or a restore.
 pub struct Rollback<'a> {
@@ -39,12 +50,23 @@ pub enum Risk {
     Mismatched,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Case {
+    Renamed,
+    IgnoredModel,
+    IgnoredPossibleLog,
+    UnappliedLog,
+    Destroyed,
+    LogOfRestoredModels,
+    Safe,
+}
+
 /// Returns the files that have content in `before`, and that are gone or have collapsed in `after`.
 pub fn collapsed(before: &OtherFiles, after: &OtherFiles) -> Vec<String> {
     // A release may apply a log and then empty it. The models' counts show whether it did.
     let mut paths = emptied(before, after);
     paths.retain(|path| !has_log_name(path) && !is_text_log(path));
-    paths.into_iter().cloned().collect()
+    paths.into_iter().map(str::to_owned).collect()
 }
 
 /// Returns the entries that have content.
@@ -56,7 +78,7 @@ pub fn filled_entries(files: &OtherFiles) -> BTreeSet<String> {
 
 impl Rollback<'_> {
     /// Returns the files that differ from the copy in a way that may matter.
-    pub fn suspects(&self) -> BTreeSet<&String> {
+    pub fn suspects(&self) -> BTreeSet<&str> {
         let mut paths = gained(self.now, &[self.copy]);
         paths.retain(|path| !self.now[*path].is_common);
         if self.restores_models {
@@ -69,56 +91,21 @@ impl Rollback<'_> {
 
     /// Returns the files that need consent.
     pub fn risks(&self) -> BTreeMap<String, Risk> {
-        let written = gained(self.now, &self.baselines);
-        let consumed = self
-            .after_writer
-            .or(self.after_target)
-            .map(|after| emptied(self.now, after));
-        let control = self.after_writer.unwrap_or(self.now);
-        let destroyed = self
-            .after_target
-            .map(|after| BTreeSet::from_iter(collapsed(control, after)));
-        let [by_writer, by_target] =
-            [self.after_writer, self.after_target].map(|it| used_entries(self.now, it?));
-        let (old_entries, introduced) = (filled_entries(self.copy), self.introduced());
-        let mut renamed = BTreeMap::<_, Vec<_>>::new();
-        for (path, _) in filled(self.copy).filter(|(path, _)| !self.now.contains_key(*path)) {
-            renamed.entry(family(path)).or_default().push(path);
-        }
-
+        let comparison = Comparison::of(self);
         let mut risks = BTreeMap::new();
         for path in self.suspects() {
-            let entry = entry_of(path);
-            let [writer_uses, target_uses] =
-                [&by_writer, &by_target].map(|it| Some(it.as_ref()?.contains(entry)));
-            // An operator's file is no release's data.
-            let is_of_release =
-                introduced.contains(entry) || writer_uses.unwrap_or(!old_entries.contains(entry));
-            let is_unused = [writer_uses, target_uses] == [Some(false); 2];
-            let is_log = has_log_name(path) && (is_of_release || !is_unused)
-                || consumed.as_ref().is_some_and(|it| it.contains(path));
-            let is_ignored = self.changes_binary
-                && !target_uses.unwrap_or(old_entries.contains(entry))
-                && (is_of_release || is_log && writer_uses.is_none());
-            let is_written = written.contains(path);
-            let old_names = renamed.get(&family(path)).filter(|_| is_ignored && !is_log);
-
-            let risk = if let Some(old_names) = old_names {
-                risks.extend(old_names.iter().map(|it| ((*it).clone(), Risk::Unreadable)));
-                Risk::Unreadable
-            } else if is_ignored && is_written && !is_log && self.after_writer.is_some() {
-                Risk::Hidden
-            } else if is_written && (is_ignored || is_log && self.target_reads_less)
-                || destroyed.as_ref().is_some_and(|it| it.contains(path))
-            {
-                Risk::Unreadable
-            } else if is_log && self.restores_models && (is_written || old_entries.contains(entry))
-            {
-                Risk::Mismatched
-            } else {
-                continue;
+            let risk = match comparison.case(path) {
+                Case::Renamed => {
+                    let old_names = comparison.vanished[&family(path)].iter().cloned();
+                    risks.extend(old_names.map(|name| (name, Risk::Unreadable)));
+                    Risk::Unreadable
+                }
+                Case::IgnoredModel => Risk::Hidden,
+                Case::IgnoredPossibleLog | Case::UnappliedLog | Case::Destroyed => Risk::Unreadable,
+                Case::LogOfRestoredModels => Risk::Mismatched,
+                Case::Safe => continue,
             };
-            risks.insert(path.clone(), risk);
+            risks.insert(path.to_owned(), risk);
         }
         risks
     }
@@ -145,86 +132,110 @@ impl Rollback<'_> {
     }
 }
 
-fn filled(files: &OtherFiles) -> impl Iterator<Item = (&String, &OtherFile)> {
-    files.iter().filter(|(_, file)| !file.content.is_empty())
+/// The differences between the listings of a `Rollback`, computed once for all files.
+struct Comparison<'a> {
+    rollback: &'a Rollback<'a>,
+    /// The files with content that the new release did not write before it served.
+    written_by_clients: BTreeSet<&'a str>,
+    /// The files that a start and a clean stop empty, as they do a log. `None` without a trial.
+    consumed: Option<BTreeSet<&'a str>>,
+    /// The files that the target empties and the writer does not. `None` without a trial.
+    destroyed: Option<BTreeSet<String>>,
+    /// The files of the copy that no longer exist, by `family`.
+    vanished: BTreeMap<String, Vec<String>>,
+    /// The top-level entries that the writer used in its trial. `None` if unknown.
+    writer_entries: Option<BTreeSet<&'a str>>,
+    /// The same for the target.
+    target_entries: Option<BTreeSet<&'a str>>,
+    copy_entries: BTreeSet<String>,
+    introduced_entries: BTreeSet<&'a str>,
 }
 
-/// Returns the files whose content is in none of the earlier listings.
-fn gained<'a>(files: &'a OtherFiles, earlier: &[&OtherFiles]) -> BTreeSet<&'a String> {
-    let key = |(path, file): (&String, &OtherFile)| (without_digits(path), file.content.measure);
-    let known: BTreeSet<(String, Measure)> = earlier.iter().copied().flatten().map(key).collect();
-    filled(files)
-        .filter(|it| !known.contains(&key(*it)))
-        .map(|(path, _)| path)
-        .collect()
-}
-
-/// Returns the files of `before` whose content is neither in place nor under a similar new name.
-fn emptied<'a>(before: &'a OtherFiles, after: &OtherFiles) -> BTreeSet<&'a String> {
-    let mut successors = BTreeMap::<_, Vec<_>>::new();
-    for (path, file) in filled(after).filter(|(path, _)| !before.contains_key(*path)) {
-        successors
-            .entry(family(path))
-            .or_default()
-            .push((path, file.content));
+impl<'a> Comparison<'a> {
+    fn of(rollback: &'a Rollback<'a>) -> Self {
+        let (now, copy) = (rollback.now, rollback.copy);
+        let (after_writer, after_target) = (rollback.after_writer, rollback.after_target);
+        let kept_by_writer = after_writer.unwrap_or(now);
+        let mut vanished = BTreeMap::<_, Vec<_>>::new();
+        for (path, _) in filled(copy).filter(|(path, _)| !now.contains_key(*path)) {
+            vanished.entry(family(path)).or_default().push(path.clone());
+        }
+        Self {
+            rollback,
+            written_by_clients: gained(now, &rollback.baselines),
+            consumed: after_writer.or(after_target).map(|it| emptied(now, it)),
+            destroyed: after_target.map(|it| BTreeSet::from_iter(collapsed(kept_by_writer, it))),
+            vanished,
+            writer_entries: after_writer.and_then(|it| used_entries(now, it)),
+            target_entries: after_target.and_then(|it| used_entries(now, it)),
+            copy_entries: filled_entries(copy),
+            introduced_entries: rollback.introduced(),
+        }
     }
-    let is_kept = |path: &String, file: &OtherFile| match after.get(path) {
-        Some(later) => !file.content.collapses_to(later.content),
-        None => successors
-            .get(&family(path))
-            .into_iter()
-            .flatten()
-            .any(|(name, content)| {
-                // A binary that cannot read a file may rename it, for example to `NAME.corrupt`.
-                let is_set_aside = name.starts_with(path) && *content == file.content;
-                !is_set_aside && !file.content.collapses_to(*content)
-            }),
-    };
-    filled(before)
-        .filter(|(path, file)| !is_kept(path, file))
-        .map(|(path, _)| path)
-        .collect()
-}
 
-/// Returns the entries that a trial's binary opened or deleted files in, if that is known.
-fn used_entries<'a>(before: &'a OtherFiles, after: &'a OtherFiles) -> Option<BTreeSet<&'a str>> {
-    let deleted = before.keys().filter(|path| !after.contains_key(*path));
-    let mut entries: BTreeSet<&str> = deleted.map(|path| entry_of(path)).collect();
-    for (path, file) in after {
-        entries.extend(file.was_opened?.then(|| entry_of(path)));
+    fn case(&self, path: &str) -> Case {
+        let is_log = self.is_log(path);
+        let is_ignored = self.is_ignored_by_target(path);
+        let has_writes = self.written_by_clients.contains(path);
+        if is_ignored && !is_log && self.vanished.contains_key(&family(path)) {
+            Case::Renamed
+        } else if has_writes && is_ignored && !is_log && self.rollback.after_writer.is_some() {
+            Case::IgnoredModel
+        } else if has_writes && is_ignored {
+            Case::IgnoredPossibleLog
+        } else if has_writes && is_log && self.rollback.target_reads_less {
+            Case::UnappliedLog
+        } else if self.destroyed.as_ref().is_some_and(|it| it.contains(path)) {
+            Case::Destroyed
+        } else if is_log && self.rollback.restores_models && (has_writes || self.is_in_copy(path)) {
+            Case::LogOfRestoredModels
+        } else {
+            Case::Safe
+        }
     }
-    Some(entries)
-}
 
-/// Whether the path looks like diagnostic output, which is rotated or truncated at any time.
-fn is_text_log(path: &str) -> bool {
-    entry_of(path)
-        .split('.')
-        .any(|it| it == "log" || it == "logs")
-}
+    /// Whether the file behaves like a log, or is named like one and may be the database's.
+    fn is_log(&self, path: &str) -> bool {
+        let is_consumed = self.consumed.as_ref().is_some_and(|it| it.contains(path));
+        let is_unused =
+            self.writer_uses(path) == Some(false) && self.target_uses(path) == Some(false);
+        let may_be_data = self.belongs_to_writer(path) || !is_unused;
+        is_consumed || (has_log_name(path) && may_be_data)
+    }
 
-pub fn has_log_name(path: &str) -> bool {
-    let extension = path.rsplit('.').next();
-    path.split('/')
-        .chain(extension)
-        .any(|name| LOG_NAMES.contains(&name))
-}
+    /// Whether the file is the writer's data, and the target does not use it. Without a trial, the
+    /// target is assumed to use only what its copy has, and the writer to use every log.
+    fn is_ignored_by_target(&self, path: &str) -> bool {
+        let is_used = self.target_uses(path).unwrap_or(self.is_in_copy(path));
+        let is_untried_log = self.is_log(path) && self.writer_uses(path).is_none();
+        let is_data = self.belongs_to_writer(path) || is_untried_log;
+        self.rollback.changes_binary && is_data && !is_used
+    }
 
-/// Returns what stays of a path when the file gets another number or extension.
-fn family(path: &str) -> String {
-    let (directory, name) = path.rsplit_once('/').unwrap_or(("", path));
-    let stem = name.split('.').find(|it| !it.is_empty()).unwrap_or(name);
-    without_digits(&format!("{directory}/{stem}"))
-}
+    /// Whether the file is the writer's and not an operator's. Without a trial, every new entry is.
+    fn belongs_to_writer(&self, path: &str) -> bool {
+        self.introduced_entries.contains(entry_of(path))
+            || self.writer_uses(path).unwrap_or(!self.is_in_copy(path))
+    }
 
-fn without_digits(path: &str) -> String {
-    path.replace(|it: char| it.is_ascii_digit(), "")
+    fn is_in_copy(&self, path: &str) -> bool {
+        self.copy_entries.contains(entry_of(path))
+    }
+
+    fn writer_uses(&self, path: &str) -> Option<bool> {
+        Some(self.writer_entries.as_ref()?.contains(entry_of(path)))
+    }
+
+    fn target_uses(&self, path: &str) -> Option<bool> {
+        Some(self.target_entries.as_ref()?.contains(entry_of(path)))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::Risk::{Hidden, Mismatched, Unreadable};
     use super::*;
+    use crate::data::other_files::OtherFile;
 
     /// Parses `PATH=TEXT …`. `x*9` repeats a text, and `!PATH` is a file that the binary opened.
     fn files(text: &str) -> OtherFiles {
@@ -270,7 +281,6 @@ mod tests {
 
     #[test]
     fn rollback_needs_consent_only_for_content_that_the_target_would_miss() {
-        // The copy | the baseline | now | after the writer | after the target | flags. `?` is unknown.
         for (case, expected) in [
             ("| !m=[] | m=[1] | !m=[1] | m=[1] |", Some(Hidden)),
             ("| | m=[1] | !m=[1] | m=[1] |", Some(Hidden)),
@@ -320,21 +330,47 @@ mod tests {
                 Some(Mismatched),
             ),
         ] {
-            let columns: Vec<&str> = case.split('|').map(str::trim).collect();
-            let [copy, baseline, now] = [0, 1, 2].map(|it| files(columns[it]));
-            let [writer, target] =
-                [3, 4].map(|it| (columns[it] != "?").then(|| files(columns[it])));
-            let rollback = Rollback {
-                now: &now,
-                copy: &copy,
-                baselines: vec![&baseline],
-                after_writer: writer.as_ref(),
-                after_target: target.as_ref(),
-                changes_binary: true,
-                restores_models: columns[5] == "restores",
-                target_reads_less: columns[5] == "less",
-            };
-            assert_eq!(rollback.risks().into_values().next(), expected, "{case}");
+            assert_eq!(judge(case).1, expected, "{case}");
         }
+    }
+
+    #[test]
+    fn first_matching_row_names_the_case() {
+        for (row, expected) in [
+            ("m=[1] | | m.z=N | !m.z=N | m.z=N |", Case::Renamed),
+            ("| | m=[1] | !m=[1] | m=[1] |", Case::IgnoredModel),
+            ("| | m=[1] | ? | m=[1] |", Case::IgnoredPossibleLog),
+            ("| !q= | q=x | !q= | q=x | less", Case::IgnoredPossibleLog),
+            ("q= | !q= | q=x | !q= | !q= | less", Case::UnappliedLog),
+            ("m=[1] | | m=N*60 | !m=N*60 | !m=[] |", Case::Destroyed),
+            (
+                "q= | | q=x | !q= | !q= | restores",
+                Case::LogOfRestoredModels,
+            ),
+            ("| | notes=x | notes=x | notes=x |", Case::Safe),
+        ] {
+            assert_eq!(judge(row).0, Some(expected), "{row}");
+        }
+    }
+
+    /// Returns the first case and the first risk of a row with these columns, where `?` is unknown:
+    /// the copy | the baseline | now | after the writer | after the target | flags.
+    fn judge(row: &str) -> (Option<Case>, Option<Risk>) {
+        let columns: Vec<&str> = row.split('|').map(str::trim).collect();
+        let [copy, baseline, now] = [0, 1, 2].map(|it| files(columns[it]));
+        let [writer, target] = [3, 4].map(|it| (columns[it] != "?").then(|| files(columns[it])));
+        let rollback = Rollback {
+            now: &now,
+            copy: &copy,
+            baselines: vec![&baseline],
+            after_writer: writer.as_ref(),
+            after_target: target.as_ref(),
+            changes_binary: true,
+            restores_models: columns[5] == "restores",
+            target_reads_less: columns[5] == "less",
+        };
+        let suspect = rollback.suspects().pop_first();
+        let case = suspect.map(|path| Comparison::of(&rollback).case(path));
+        (case, rollback.risks().into_values().next())
     }
 }

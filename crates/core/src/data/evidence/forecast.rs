@@ -1,0 +1,60 @@
+//! Forecasts a rollback during the rehearsal of an update. The result only informs the operator:
+//! a real rollback gathers its own evidence.
+//!
+//! | The old binary, on the files that the new one saved | Finding |
+//! |---|---|
+//! | Does not start | `RollbackWouldLose`, without figures |
+//! | Reads less of a model that the new one can export in full | `RollbackConverts` |
+//! | Reads less of another model | `RollbackWouldLose` |
+
+use super::trials::{compares_values, writer_then_target};
+use super::unreadable::unexpired;
+use crate::data::facts::{Facts, Stop};
+use crate::data::reading::{Loss, Reading};
+use crate::data::reasons::Finding;
+
+/// Returns what a rollback would convert or lose, and how long its restart took.
+pub fn rollback(
+    facts: &Facts,
+    new: &Reading,
+    old: Result<&Reading, &str>,
+) -> Result<Vec<Finding>, Stop> {
+    let Ok(old) = old else {
+        return Ok(vec![Finding::RollbackWouldLose(Vec::new())]);
+    };
+    let losses = unread_by_old(facts, new, old)?;
+    let before = match facts.counted() {
+        None if compares_values(facts) => writer_then_target(facts)?.step(0).ok(),
+        live => live,
+    };
+    let can_convert = |loss: &Loss| {
+        facts.layout.convertible.contains(&loss.model)
+            && new.reads_all_files(&loss.model, before.unwrap_or(&Reading::default()))
+    };
+    let (converted, lost): (Vec<_>, Vec<_>) = losses.into_iter().partition(can_convert);
+    let converted = converted
+        .into_iter()
+        .map(|Loss { model, .. }| Finding::RollbackConverts { model });
+    let lost = (!lost.is_empty()).then_some(Finding::RollbackWouldLose(lost));
+    let restart = old.run.as_ref().map(|run| Finding::RollbackRestart {
+        took_ms: run.restart_ms,
+    });
+    Ok(converted.chain(lost).chain(restart).collect())
+}
+
+fn unread_by_old(facts: &Facts, new: &Reading, old: &Reading) -> Result<Vec<Loss>, Stop> {
+    let mut losses = Vec::new();
+    for loss in new.losses(old) {
+        // Records that expired between the two steps are gone before a second trial begins.
+        if loss.all_items(|model, item| new.may_expire(model, item))
+            && let again =
+                facts.confirming_trial(&[facts.task.target, facts.writer], &loss.model)?
+            && let (Ok(later), Ok(old_again)) = (again.step(0), again.step(1))
+        {
+            losses.extend(unexpired([new, old], later).loss(&loss.model, old_again));
+        } else {
+            losses.push(loss);
+        }
+    }
+    Ok(losses)
+}

@@ -1,0 +1,151 @@
+//! Establishes, from trials, what starting the target binary would lose.
+//!
+//! Nothing here changes a file or permits a start. Trials run on scratch copies, and `decision`
+//! requires consent for the losses. If a trial has not run yet, `?` returns `Stop::Ask`, and the
+//! decision is repeated with the answer. If it cannot run, `?` returns `Stop::Hold`.
+//!
+//! | The target in its trial | Result of `gather` |
+//! |---|---|
+//! | Reports the wrong version | A hold |
+//! | Fails to start | Its error, or a hold if the copy was torn by concurrent writes |
+//! | Starts on an intact copy | The losses that `unreadable` finds |
+//! | Starts on a torn copy, in the rollback of a drained node | A hold |
+//! | Starts on a torn copy otherwise | The losses in the intact models, and a finding for each torn one |
+
+mod forecast;
+mod restore_cost;
+mod trials;
+mod unreadable;
+mod without_trial;
+
+pub(super) use self::restore_cost::cost_of_restore;
+use self::trials::{compares_values, forecasts_rollback, target_trial, writer_then_target};
+pub(super) use self::without_trial::{lost_with_process, unrehearsed};
+use super::facts::{Facts, Stop, TrialOutcome};
+use super::reading::{Loss, Reading};
+use super::reasons::{Finding, Hold};
+use super::unknown::Unknown;
+use crate::plans::version;
+
+pub(super) struct Evidence<'a> {
+    /// What the target reads, or how it failed.
+    pub target: Result<&'a Reading, &'a str>,
+    /// What the files hold, or held before an unverified binary ran, and the target does not read.
+    pub unreadable: Vec<Loss>,
+    /// What only the live process holds.
+    pub unsaved: Vec<Loss>,
+    pub findings: Vec<Finding>,
+}
+
+/// Tries the target on the files.
+pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
+    let (trial, step) = target_trial(facts)?;
+    let target = match (trial.step(step), trial.torn.first()) {
+        (Ok(reading), _) => reading,
+        (Err(_), Some(model)) => return Err(hold_for_torn(model)),
+        (Err(failure), None) => {
+            return Ok(Evidence {
+                target: Err(failure),
+                unreadable: Vec::new(),
+                unsaved: Vec::new(),
+                findings: Vec::new(),
+            });
+        }
+    };
+    let mut findings = Vec::from_iter(check_version(facts.task.version.as_deref(), target)?);
+    let shortfall = unreadable::find(facts, target, &trial.torn)?;
+    if forecasts_rollback(facts) {
+        findings.extend(forecast::rollback(facts, target, trial.step(step + 1))?);
+    }
+    if compares_values(facts) {
+        findings.extend(uncompared(writer_then_target(facts)?));
+    }
+    // A torn file proves nothing. An update is checked again after its restart, when it can still be
+    // undone, but a rollback would replace a healthy process.
+    let (mut unreadable, torn) = (shortfall.unreadable, shortfall.torn);
+    let is_last_check = facts.task.is_rollback && !facts.is_rehearsal();
+    if is_last_check && let Some(model) = torn.first() {
+        return Err(hold_for_torn(model));
+    }
+    unreadable.retain(|loss| !torn.contains(&loss.model));
+    findings.extend(torn.into_iter().map(|model| Finding::Torn { model }));
+    Ok(Evidence {
+        target: Ok(target),
+        unreadable,
+        unsaved: shortfall.unsaved,
+        findings,
+    })
+}
+
+fn hold_for_torn(model: &str) -> Stop {
+    let model = model.to_owned();
+    Hold::NotRehearsed(Unknown::Torn { model }).into()
+}
+
+/// Returns what only the live process holds, for a rollback that needs no trial otherwise. Unchanged
+/// files say nothing about those records. The rollback proceeds if the trial cannot run.
+pub(super) fn only_unsaved(facts: &Facts) -> Result<Vec<Loss>, Stop> {
+    let can_check = facts.layout.saves_regularly && facts.counted().is_some();
+    if !can_check || !facts.is_rehearsal() || facts.task.policy.skip_rehearsal {
+        return Ok(Vec::new());
+    }
+    match gather(facts) {
+        Err(Stop::Hold(Hold::NotRehearsed(_))) => Ok(Vec::new()),
+        evidence => Ok(evidence?.unsaved),
+    }
+}
+
+/// Compares versions as the check after the restart does. An unknown version is left to that check.
+fn check_version(expected: Option<&str>, target: &Reading) -> Result<Option<Finding>, Stop> {
+    let reported = target.run.as_ref().and_then(|run| run.version.clone());
+    let Some((reported, expected)) = reported.zip(expected) else {
+        return Ok(None);
+    };
+    if version::is_same(&reported, expected) {
+        return Ok(Some(Finding::ReportsVersion(reported)));
+    }
+    let expected = expected.to_owned();
+    Err(Hold::WrongVersion { reported, expected }.into())
+}
+
+/// Reports the values that the trial of both binaries could not compare.
+fn uncompared(pair: &TrialOutcome) -> Vec<Finding> {
+    let (Ok(writer), Ok(_)) = (pair.step(0), pair.step(1)) else {
+        return vec![Finding::ValuesNotCompared];
+    };
+    let unlisted = writer.unlisted().into_iter();
+    unlisted
+        .map(|(model, items)| Finding::NotListed { model, items })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::reading::TrialRun;
+
+    #[test]
+    fn only_a_known_and_different_version_is_refused() {
+        for (expected, reported, is_refused) in [
+            (Some("1.2.0"), Some("1.2.1"), true),
+            (Some("1.2.0"), Some("1.2.0-rc.1"), true),
+            (Some("1.2.0+fips"), Some("v1.2"), false),
+            (Some("1.2.0"), None, false),
+            (None, Some("1.2.1"), false),
+        ] {
+            let run = TrialRun {
+                version: reported.map(str::to_owned),
+                restart_ms: 0,
+            };
+            let reading = Reading {
+                run: Some(Box::new(run)),
+                ..Reading::default()
+            };
+            assert_eq!(
+                check_version(expected, &reading).is_err(),
+                is_refused,
+                "{reported:?}"
+            );
+        }
+    }
+}

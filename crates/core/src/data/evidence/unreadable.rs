@@ -1,0 +1,273 @@
+//! Finds the stored data that the target does not read. It only reports losses, and changes nothing.
+//!
+//! A binary cannot read data only if another binary reads more from the same files, or if it gets
+//! nothing from a file. A lower count than the live database's only prompts that comparison, because
+//! clients delete records and keys expire.
+//!
+//! The first row that applies is the `Case`:
+//!
+//! | Case | Condition | Losses |
+//! |---|---|---|
+//! | `CountsAgree` | The target reads all that the live database counts, and no values are compared | None |
+//! | `WriterReads` | The binary that wrote the files starts on them | What it reads and the target does not |
+//! | `NoOtherReader` | There is no live count | The damage that the target itself finds |
+//! | `AwaitsDrain` | A rollback is being rehearsed | None until the decision after the drain |
+//! | `OnlyLiveCount` | Otherwise | The lower counts that a recount confirms |
+//!
+//! Every case also reports the files that the target newly gets nothing from, and what an
+//! unverified binary has already lost.
+
+use std::collections::BTreeSet;
+
+use super::trials::{compares_values, writer_then_target};
+use crate::data::copy::CopyKind;
+use crate::data::facts::{Facts, Files, Stop, Trial};
+use crate::data::reading::{Loss, Reading, merge};
+use crate::data::situation::Situation;
+use crate::data::unsaved;
+
+pub struct Shortfall {
+    pub unreadable: Vec<Loss>,
+    /// What only the live process holds.
+    pub unsaved: Vec<Loss>,
+    /// The models whose files changed while they were copied for a trial.
+    pub torn: BTreeSet<String>,
+}
+
+/// What the target's reading is compared with.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Case<'a> {
+    CountsAgree,
+    /// What the writer read, and what the target read after it, if it started then.
+    WriterReads(&'a Reading, Option<&'a Reading>),
+    NoOtherReader,
+    AwaitsDrain,
+    OnlyLiveCount(&'a Reading),
+}
+
+/// Returns the case, and the torn models of the writer's trial if it needed one.
+fn classify<'a>(
+    facts: &'a Facts,
+    target: &'a Reading,
+) -> Result<(Case<'a>, BTreeSet<String>), Stop> {
+    if let Some(live) = facts.counted()
+        && suspected_losses(facts, live, target).is_empty()
+        && unsaved::renamed_tables(live, target).is_empty()
+        && !compares_values(facts)
+    {
+        return Ok((Case::CountsAgree, BTreeSet::new()));
+    }
+    if facts.writer == facts.task.target {
+        return Ok((Case::WriterReads(target, Some(target)), BTreeSet::new()));
+    }
+    let trial = writer_then_target(facts)?;
+    let case = match (trial.step(0), facts.counted()) {
+        (Ok(writer), _) => Case::WriterReads(writer, trial.step(1).ok()),
+        (Err(_), None) => Case::NoOtherReader,
+        (Err(_), Some(_)) if facts.is_rehearsal() && facts.task.is_rollback => Case::AwaitsDrain,
+        (Err(_), Some(live)) => Case::OnlyLiveCount(live),
+    };
+    Ok((case, trial.torn.clone()))
+}
+
+/// Returns what `target` lacks. `torn` are the torn models of the trial that it comes from.
+pub fn find(facts: &Facts, target: &Reading, torn: &BTreeSet<String>) -> Result<Shortfall, Stop> {
+    let already_lost = lost_by_unverified_binary(facts, target)?;
+    let (case, also_torn) = classify(facts, target)?;
+    let torn: BTreeSet<String> = torn | &also_torn;
+    let unread_records = match case {
+        Case::CountsAgree | Case::AwaitsDrain => Vec::new(),
+        Case::WriterReads(writer, Some(target_next)) => compare(facts, writer, target_next)?,
+        // The target starts on the files as they are, but not after the writer's restart, so
+        // there are no two readings of the same files.
+        Case::WriterReads(_, None) => Vec::new(),
+        Case::NoOtherReader => damage(facts, target)?,
+        Case::OnlyLiveCount(live) => confirmed_by_recount(facts, live, target)?,
+    };
+    let unread_files = match (facts.counted(), case) {
+        (Some(live), _) => merge(live.hidden_by(target), target.newly_unread(live)),
+        (None, Case::WriterReads(writer, _)) => target.newly_unread(writer),
+        // `damage` has reported them.
+        (None, _) => Vec::new(),
+    };
+    let is_torn = |model: &str| torn.contains(model);
+    let unsaved = match case {
+        Case::WriterReads(writer, _) => unsaved::find(facts, [target, writer], is_torn)?,
+        _ => Vec::new(),
+    };
+    Ok(Shortfall {
+        unreadable: merge(merge(already_lost, unread_records), unread_files),
+        unsaved,
+        torn,
+    })
+}
+
+fn is_stored(facts: &Facts, loss: &Loss) -> bool {
+    !facts.layout.in_memory.contains(&loss.model)
+}
+
+/// Returns the counts that are lower than the live database's. `lost_with_process` reports the
+/// models that are only in memory.
+fn suspected_losses(facts: &Facts, live: &Reading, target: &Reading) -> Vec<Loss> {
+    let mut losses = live.losses(target);
+    losses.retain(|loss| is_stored(facts, loss) || target.has_records(&loss.model));
+    losses
+}
+
+/// Returns the lower counts that neither clients nor expiry explain.
+fn confirmed_by_recount(
+    facts: &Facts,
+    live: &Reading,
+    target: &Reading,
+) -> Result<Vec<Loss>, Stop> {
+    let recount = facts.recount()?;
+    let mut losses = live.losses(target);
+    losses.retain(|loss| {
+        let is_steady = live.items(&loss.model) == recount.items(&loss.model);
+        is_stored(facts, loss) && is_steady && !live.is_approximate(&loss.model)
+    });
+    Ok(losses)
+}
+
+/// Returns what went missing under an unverified binary, unless the target reads it again.
+fn lost_by_unverified_binary(facts: &Facts, target: &Reading) -> Result<Vec<Loss>, Stop> {
+    let Situation::Exposed { missing } = &facts.situation else {
+        return Ok(Vec::new());
+    };
+    let still_missing = missing.iter().filter_map(|loss| match &facts.earlier {
+        Some(earlier) => earlier.loss(&loss.model, target),
+        None => Some(loss.clone()),
+    });
+    Ok(merge(still_missing.collect(), damage(facts, target)?))
+}
+
+/// Returns the damage that the target finds in the stored models. This is all that can be known if the
+/// writer cannot be asked, or may itself have lost the data.
+fn damage(facts: &Facts, target: &Reading) -> Result<Vec<Loss>, Stop> {
+    let nothing = Reading::default();
+    let earlier = facts.earlier.as_ref().unwrap_or(&nothing);
+    let mut damage = merge(target.damage_since(earlier), target.newly_ignored(earlier));
+    // Without an earlier count, only a copy shows which files were unreadable before the update.
+    let copies = facts
+        .copies
+        .iter()
+        .filter(|it| matches!(it.kind, CopyKind::BeforeUpdate | CopyKind::WholeDirectory));
+    if facts.earlier.is_none()
+        && !damage.is_empty()
+        && let Some(copy) = copies.max_by_key(|it| it.created_unix_ms)
+        && let trial = Trial::new(&Files::Copy(copy.id.clone()), copy.binary.as_slice())
+        && let Ok(before) = facts.trial(trial)?.step(0)
+    {
+        damage = merge(target.newly_unread(before), target.newly_ignored(before));
+    }
+    damage.retain(|loss| is_stored(facts, loss));
+    Ok(damage)
+}
+
+/// Returns the records that the writer read and the target, which ran next, did not.
+fn compare(facts: &Facts, writer: &Reading, target: &Reading) -> Result<Vec<Loss>, Stop> {
+    let mut losses = Vec::new();
+    for loss in writer.losses(target) {
+        // Records can expire between the two steps. If so, the writer no longer reads them either.
+        // Clients may have written new ones since, so the target gets newer files too.
+        if loss.all_items(|model, item| writer.may_expire(model, item))
+            && let Ok(writer_again) = facts
+                .confirming_trial(&[facts.writer], &loss.model)?
+                .step(0)
+            && let Ok(target_again) = facts
+                .confirming_trial(&[facts.task.target], &loss.model)?
+                .step(0)
+        {
+            losses
+                .extend(unexpired([writer, target], writer_again).loss(&loss.model, target_again));
+        } else {
+            losses.push(loss);
+        }
+    }
+    let losses = merge(losses, writer.emptied_by(target));
+    Ok(merge(losses, writer.changed_values(target)))
+}
+
+/// Returns the items of `later` that shrank between two earlier readings, unless they have lost their
+/// oldest record since. Expiry then explains the lower count, even if it repeats.
+pub fn unexpired([first, second]: [&Reading; 2], later: &Reading) -> Reading {
+    let mut part = later.clone();
+    part.retain(|model, item, _| {
+        let [oldest_then, oldest_now] = [first, later].map(|it| it.oldest.get(model)?.get(item));
+        let has_shrunk = first.count(model, item) > second.count(model, item);
+        has_shrunk && oldest_now <= oldest_then
+    });
+    part
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Case::{AwaitsDrain, CountsAgree, NoOtherReader, OnlyLiveCount, WriterReads};
+    use super::*;
+    use crate::base::digest::Digest;
+    use crate::data::facts::{Answers, Layout, Live, Stage, Storage, TrialOutcome};
+    use crate::data::reading::tests::reading;
+    use crate::data::task::DataTask;
+
+    /// Returns the rehearsal of a rollback. The writer's trial has read `steps`, and then failed.
+    fn rehearsal(live: Option<&Reading>, steps: &[&Reading]) -> Facts {
+        let (writer, target) = (Digest::of(b"writer"), Digest::of(b"target"));
+        let outcome = TrialOutcome {
+            steps: steps.iter().copied().cloned().map(Ok).collect(),
+            ..TrialOutcome::default()
+        };
+        Facts {
+            task: DataTask::recovery(target),
+            layout: Layout {
+                storage: Storage::Directory,
+                restorable: BTreeSet::new(),
+                in_other_files: BTreeSet::new(),
+                in_memory: BTreeSet::new(),
+                hashable: BTreeSet::new(),
+                convertible: BTreeSet::new(),
+                saves_regularly: false,
+            },
+            situation: Situation::Verified,
+            stage: Stage::Rehearsal,
+            writer,
+            live: live.cloned().map_or(Live::Stopped, Live::Counted),
+            earlier: None,
+            unexportable: None,
+            copies: Vec::new(),
+            file_history: Default::default(),
+            answers: Answers {
+                trials: [(Trial::new(&Files::Live, &[writer, target]), Ok(outcome))].into(),
+                recount: live.cloned().map(Ok),
+                ..Answers::default()
+            },
+        }
+    }
+
+    #[test]
+    fn lower_count_is_a_loss_only_if_another_reader_confirms_it() {
+        let (two, five) = (&reading("keys=2"), &reading("keys=5"));
+        // The target reads two keys.
+        for (live, steps, is_rollback, case, lost) in [
+            (Some(two), vec![], true, CountsAgree, 0),
+            (None, vec![five, two], true, WriterReads(five, Some(two)), 3),
+            (
+                Some(five),
+                vec![two, two],
+                true,
+                WriterReads(two, Some(two)),
+                0,
+            ),
+            (None, vec![five], true, WriterReads(five, None), 0),
+            (None, vec![], true, NoOtherReader, 0),
+            (Some(five), vec![], true, AwaitsDrain, 0),
+            (Some(five), vec![], false, OnlyLiveCount(five), 3),
+        ] {
+            let mut facts = rehearsal(live, &steps);
+            facts.task.is_rollback = is_rollback;
+            assert_eq!(classify(&facts, two).unwrap().0, case);
+            let losses = find(&facts, two, &BTreeSet::new()).unwrap().unreadable;
+            let records: u64 = losses.iter().filter_map(Loss::records).sum();
+            assert_eq!(records, lost, "{case:?}");
+        }
+    }
+}
