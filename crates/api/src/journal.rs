@@ -1,9 +1,9 @@
 //! Types for the audit journal: records, cursors, pages, server-sent events, verification and
 //! pruning.
 //!
-//! Each record holds one fact (an audit event) and a hash that chains it to the previous record. A
-//! record has two times: `at` is the wall time, and `run_ms` is the replicated clock that advances
-//! only while the cluster has a quorum. `told` is the wire name of the record's description.
+//! Each record holds one fact and a hash that chains it to the previous record. A record has two
+//! times: `at` is the wall time, and `run_ms` is the replicated clock that advances only while the
+//! cluster has a quorum. `told` is the wire name of the record's description.
 
 use std::collections::BTreeMap;
 use std::fmt;

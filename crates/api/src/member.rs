@@ -1,6 +1,5 @@
-//! The values that a member (one daemon in the Raft group) supplies to the HTTP layer: state reads,
-//! plan previews, host health, Raft status and its own identity. The response types are built from
-//! them.
+//! The values that a member supplies to the HTTP layer: state reads, plan previews, host health,
+//! Raft status and its own identity. The response types are built from them.
 //!
 //! Also defines the query options `Order` and `Consistency`, which the CLI uses as flag values.
 
@@ -13,6 +12,7 @@ use aegis_updates_core::decision::forecast::Forecast;
 use aegis_updates_core::decision::wait::Wait;
 use aegis_updates_core::fleet::view::{Host, Liveness, Sample};
 use aegis_updates_core::plans::gates::BlockedGate;
+use aegis_updates_core::released_text;
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::State;
 use clap::ValueEnum;
@@ -101,6 +101,9 @@ pub struct PreviewNode {
     /// error, or the leader runs an older version.
     #[serde(default)]
     pub origin_failed: Option<bool>,
+    /// What happens to writes if the node is the database's primary. It is also among the `cautions`.
+    #[serde(default)]
+    pub handover_warning: Option<String>,
     // The known reasons for which the host would refuse the plan after it has started.
     #[serde(default)]
     pub forecast: Forecast,
@@ -109,10 +112,9 @@ pub struct PreviewNode {
 impl PreviewNode {
     /// Returns whether the host failed to get the release from its origin.
     pub fn has_origin_error(&self) -> bool {
-        // An older leader sends only the text, which names the URL if the origin failed.
         let error = self.artifact_error.as_deref();
         self.origin_failed
-            .unwrap_or_else(|| error.is_some_and(|error| error.contains("://")))
+            .unwrap_or_else(|| error.is_some_and(released_text::is_origin_error))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The API representation of one plan (an update, restart, drain or rollback) and its nodes.
+//! The API representation of one plan and its nodes.
 //!
 //! The first fields of `Plan` match the updater that is built into the Aegis database, so that
 //! existing scripts can read it. The remaining fields add everything else that the cluster knows
@@ -24,6 +24,7 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::{NodeName, PlanId, SnapshotId};
 use aegis_updates_core::decision::attention::check_pending_plan;
+use aegis_updates_core::fleet::observation::Outlook;
 use aegis_updates_core::plans::balancer_waits::BalancerWait;
 use aegis_updates_core::plans::cost::Cost;
 use aegis_updates_core::plans::data_policy::DataPolicy;
@@ -31,6 +32,7 @@ use aegis_updates_core::plans::progress::{Progress, Step};
 use aegis_updates_core::plans::spec::{Binary, Kind};
 use aegis_updates_core::plans::strategy::Strategy;
 use aegis_updates_core::plans::{plan, progress, version};
+use aegis_updates_core::released_text;
 use aegis_updates_core::state_machine::approvals;
 use aegis_updates_core::state_machine::commands::plan::roll_back_plan;
 use aegis_updates_core::state_machine::state::State;
@@ -126,6 +128,9 @@ pub struct PlanNode {
     /// What the data checks found, and how clients' statements fared in the soak.
     #[serde(default)]
     pub data_notes: Vec<String>,
+    // What `data_notes` or `detail` imply. Null below cluster version 5.
+    #[serde(default)]
+    pub outlook: Option<Outlook>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -279,6 +284,12 @@ impl Plan {
 }
 
 impl PlanNode {
+    /// Returns the outlook at any cluster version.
+    pub fn effective_outlook(&self) -> Option<Outlook> {
+        self.outlook
+            .or_else(|| released_text::outlook(self.detail.as_deref(), &self.data_notes))
+    }
+
     fn from_progress(
         name: &NodeName,
         progress: &Progress,
@@ -312,6 +323,10 @@ impl PlanNode {
             healthy: node.map(|node| node.database.healthy),
             target: plan.target_of(name),
             rollback_target: progress.rollback_target.clone(),
+            // A fallback belongs to the failure, which a retry replaces.
+            outlook: progress
+                .outlook
+                .filter(|it| *it != Outlook::FallsBack || class.and(detail).is_some()),
             data_notes: progress
                 .data_notes
                 .iter()
@@ -399,6 +414,12 @@ fn next(plan: &plan::Plan, state: &State) -> Vec<String> {
         } => &["plan resume ID"],
         plan::Status::Paused {
             quorum_lost: true, ..
+        } if plan.past_point_of_no_return => &["plan resume ID --forward", "plan cancel ID"],
+        plan::Status::Paused { .. } if plan.past_point_of_no_return => {
+            &["plan resume ID", "plan cancel ID"]
+        }
+        plan::Status::Paused {
+            quorum_lost: true, ..
         } => &[
             "plan resume ID --forward",
             "plan resume ID --rollback",
@@ -410,7 +431,7 @@ fn next(plan: &plan::Plan, state: &State) -> Vec<String> {
         | plan::Status::Cancelled
         | plan::Status::RolledBack => match roll_back_plan::targets(state, plan).is_empty() {
             // A rollback is not itself rolled back. To undo it, install the version again.
-            _ if plan.is_rollback_plan() => &[],
+            _ if plan.is_rollback_plan() || plan.past_point_of_no_return => &[],
             // No node is left to roll back.
             true => &[],
             false => &["rollback ID"],
@@ -418,7 +439,6 @@ fn next(plan: &plan::Plan, state: &State) -> Vec<String> {
     };
     commands
         .iter()
-        .filter(|command| !(plan.past_point_of_no_return && command.contains("rollback")))
         .map(|command| command.replace("ID", &id.to_string()))
         .collect()
 }

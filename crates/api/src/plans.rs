@@ -291,6 +291,9 @@ pub struct Preview {
     /// Where the URL and digest came from, such as `an earlier upload`.
     #[serde(default)]
     pub selected_by: Option<String>,
+    /// Whether the release is that of an earlier plan or upload, so that its source was not read.
+    #[serde(default)]
+    pub release_reused: Option<bool>,
     // The safety checks that would block the first node.
     pub blocked: Vec<BlockedGate>,
     /// The same list as `blocked`.
@@ -358,6 +361,7 @@ impl Preview {
             binary_url: release.map(|release| redact_url(&release.url)),
             binary_path: preview.binary_path,
             selected_by: None,
+            release_reused: None,
             sha256: release.map(|release| release.sha256),
             archive_sha256: release.and_then(|release| archive_digest(&release.url)),
             ready: preview.blocked.is_empty() && refused.is_none() && is_fetchable,

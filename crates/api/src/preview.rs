@@ -60,13 +60,12 @@ pub fn predict(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
     let target = plan
         .filter(|_| needs_handoff)
         .and_then(|plan| handoff::target(state, view, plan));
-    let waves = waves(spec, strategy, view, &nodes);
+    let mut waves = waves(spec, strategy, view, &nodes);
+    for node in waves.iter_mut().flatten().filter(|it| !it.already_there) {
+        node.handover_warning = handover::announcement(state, view, &node.node, strategy.hard_fork);
+        cautions.extend(node.handover_warning.clone());
+    }
     let nodes_to_update = waves.iter().flatten().filter(|node| !node.already_there);
-    cautions.extend(
-        nodes_to_update
-            .clone()
-            .filter_map(|it| handover::announcement(state, view, &it.node, strategy.hard_fork)),
-    );
     Preview {
         handoff_to: target
             .and_then(|member| state.node_of_member(member))
@@ -273,6 +272,7 @@ fn waves(
         artifact_bytes: None,
         artifact_error: None,
         origin_failed: None,
+        handover_warning: None,
         forecast: Forecast::default(),
     };
     let (canaries, others) = nodes.split_at(nodes.len().min(strategy.canary as usize));

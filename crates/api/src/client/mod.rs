@@ -1,8 +1,8 @@
 //! A client for the HTTP API, over the network or a daemon's control socket.
 //!
-//! The client is configured with one or more members (the cluster's daemons) and fails over to the
-//! next when one is unreachable. Every write except a file upload carries an idempotency key, which
-//! makes retries safe. The client never prints anything.
+//! The client is configured with one or more members and fails over to the next when one is
+//! unreachable. Every write except a file upload carries an idempotency key, which makes retries
+//! safe. The client never prints anything.
 //!
 //! This file sends requests. The public methods, one for each route, are in `routes`.
 

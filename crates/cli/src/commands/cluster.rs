@@ -1,6 +1,6 @@
-//! The `cluster` commands: membership, leadership, settings, the cluster version (the protocol
-//! version that all daemons use), CA rotation and join tokens. Holds (temporary blocks on updates),
-//! backups and `can-stop` are dispatched to their own modules.
+//! The `cluster` commands: membership, leadership, settings, the cluster version, CA rotation and
+//! join tokens. Holds (temporary blocks on updates), backups and `can-stop` are dispatched to their
+//! own modules.
 //!
 //! `init`, `join` and `recover` are declared here, but `daemon::command` in the root crate
 //! implements them, because they work on the daemon's local files.

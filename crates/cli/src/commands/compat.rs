@@ -47,8 +47,7 @@ pub async fn explain(session: &Session, summary: &Summary) -> Value {
         waits: waits.collect(),
         stale_ms: summary.stale_ms,
     };
-    // Replace the waits (the conditions that the plan is waiting for) with copies that also have
-    // the deprecated fields.
+    // Replace the waits with copies that also have the deprecated fields.
     document["waits"] = output::value(&explanation.waits);
     add_missing(&mut document, output::value(&explanation));
     document

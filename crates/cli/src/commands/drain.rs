@@ -6,10 +6,10 @@ use std::time::Duration;
 use aegis_updates_api::client::Error;
 use aegis_updates_api::derive_request::strategy_json;
 use aegis_updates_api::nodes::{NodeResponse, Undrain};
-use aegis_updates_api::plan::{Plan, PlanStatus};
+use aegis_updates_api::plan::{Plan, PlanNode, PlanStatus};
 use aegis_updates_api::plans::{CreatePlan, Preview};
 use aegis_updates_core::base::duration::{Millis, format_duration};
-use aegis_updates_core::data::procedure::{REBOOT_EXPORT, REBOOT_WARNING};
+use aegis_updates_core::fleet::observation::Outlook;
 use aegis_updates_core::plans::spec::Kind;
 use clap::Args;
 use serde_json::Value;
@@ -175,8 +175,8 @@ pub(crate) fn drained_report(plan: &Plan) -> Vec<String> {
     } else {
         "not healthy"
     };
-    let findings = plan.nodes.iter().flat_map(|node| node.data_notes.clone());
-    let advice = reboot_advice(&Vec::from_iter(findings));
+    let outlooks = plan.nodes.iter().filter_map(PlanNode::effective_outlook);
+    let advice = reboot_advice(outlooks.max());
     let headline = format!("{names} is drained and its database is {database}. {advice}");
     let mut lines = wrapped(&headline, WIDTH, "");
     lines.extend(notes(plan));
@@ -189,37 +189,32 @@ pub(crate) fn drained_report(plan: &Plan) -> Vec<String> {
 
 /// Recommends a reboot only if the host confirmed an export and named no loss. A daemon of an
 /// earlier release reports neither.
-fn reboot_advice(findings: &[String]) -> &'static str {
-    let has_finding = |prefix: &str| findings.iter().any(|it| it.starts_with(prefix));
-    if has_finding(REBOOT_WARNING) {
-        "A reboot can still lose data."
-    } else if has_finding(REBOOT_EXPORT) {
-        "You can reboot the host now."
-    } else {
-        "Its daemon reported no export, so a reboot may lose whatever the database holds only in \
-         memory. For Aegis, that includes the secrets and the shield's settings, and the node also \
-         misses the SQL writes that its peers accept meanwhile."
+fn reboot_advice(outlook: Option<Outlook>) -> &'static str {
+    match outlook {
+        Some(Outlook::RebootMayLoseData) => "A reboot can still lose data.",
+        Some(Outlook::RebootKeepsData) => "You can reboot the host now.",
+        _ => {
+            "Its daemon reported no export, so a reboot may lose whatever the database holds only in \
+             memory. For Aegis, that includes the secrets and the shield's settings, and the node also \
+             misses the SQL writes that its peers accept meanwhile."
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_core::data::carry::Export;
-    use aegis_updates_core::data::procedure::RebootNote;
-
-    use super::reboot_advice;
+    use super::{Outlook, reboot_advice};
 
     #[test]
     fn reboot_is_recommended_only_after_an_export_without_a_loss() {
-        let findings = [
-            RebootNote::Exported(Export::default()).to_string(),
-            RebootNote::SharedHost(vec!["db2".to_owned()]).to_string(),
-        ];
-        assert!(reboot_advice(&[]).contains("a reboot may lose"));
+        assert!(reboot_advice(None).contains("a reboot may lose"));
         assert_eq!(
-            reboot_advice(&findings[..1]),
+            reboot_advice(Some(Outlook::RebootKeepsData)),
             "You can reboot the host now."
         );
-        assert_eq!(reboot_advice(&findings), "A reboot can still lose data.");
+        assert_eq!(
+            reboot_advice(Some(Outlook::RebootMayLoseData)),
+            "A reboot can still lose data."
+        );
     }
 }

@@ -1,8 +1,7 @@
 //! The `journal` commands, which list, follow, export, verify and prune the audit journal.
 //!
-//! Each record has a chain hash that covers all earlier records. A state snapshot (a digest of the
-//! cluster state, signed by a majority of the members) includes the chain hash at its position, and
-//! the journal can be pruned only up to such a position.
+//! Each record has a chain hash that covers all earlier records. A state snapshot includes the
+//! chain hash at its position, and the journal can be pruned only up to such a position.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

@@ -14,8 +14,7 @@ use crate::output::term::note;
 use crate::output::{Column, columns, size};
 use crate::{CommandResult, Session, output};
 
-/// Each row is a tuple. Field `0` is the number of the wave (a group of nodes that are updated
-/// together), and field `1` is the node.
+/// Each row is a tuple. Field `0` is the number of the wave, and field `1` is the node.
 const PREVIEW_COLUMNS: &[Column<(usize, PreviewNode)>] = columns![(usize, PreviewNode):
     "NODE" 1.node, "WAVE" 0, "LEADER" 1.leads, "RUNNING" 1.running, "UP TO DATE" 1.already_there,
     "DISK FREE" 1.disk_free_bytes as size, "RELEASE SIZE" 1 as format_artifact_size,
@@ -69,8 +68,7 @@ pub async fn preview(session: &Session, body: &CreatePlan, simulate: bool) -> Co
     })
 }
 
-/// Requests a preview and prints it, unless a rehearsal (a trial run of the release on a copy of
-/// the data) will print its own JSON or YAML.
+/// Requests a preview and prints it, unless a rehearsal will print its own JSON or YAML.
 pub(crate) async fn fetch_and_print(
     session: &Session,
     body: &CreatePlan,

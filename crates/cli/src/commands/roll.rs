@@ -28,6 +28,7 @@ use aegis_updates_core::plans::gates::Gate;
 use aegis_updates_core::plans::origins::archive_digest;
 use aegis_updates_core::plans::spec::Kind;
 use aegis_updates_core::plans::version;
+use aegis_updates_core::released_text;
 use clap::{Args, Subcommand};
 
 use super::forecast::KnownRefusal;
@@ -312,8 +313,11 @@ pub(crate) async fn run_plan(
     }
     note!("{description}");
     if is_up_to_date(&preview) {
-        // Only a release from an earlier plan or upload is resolved without reading its source.
-        let is_reused = |by: &&str| by.starts_with("plan ") || *by == "an earlier upload";
+        let is_reused = |by: &&str| {
+            preview
+                .release_reused
+                .unwrap_or_else(|| released_text::is_release_reused(by))
+        };
         if let Some(by) = preview.selected_by.as_deref().filter(is_reused) {
             note!(
                 "the file from {by} was reused without checking for a newer build. To roll a new build of this version, add `--url URL` or `--file FILE`"

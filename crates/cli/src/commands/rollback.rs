@@ -17,9 +17,9 @@ use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::quorum_math::majority;
 use aegis_updates_core::base::text::format_names;
-use aegis_updates_core::decision::handover::ANNOUNCEMENT_MARKER;
 use aegis_updates_core::decision::wait_reasons::{Wait, WaitKind};
 use aegis_updates_core::plans::spec::Kind;
+use aegis_updates_core::released_text;
 use clap::Args;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -117,10 +117,10 @@ pub(crate) async fn rollback(
                 note!("warning: {warning}");
             }
             if let Some(preview) = preview_restart(session, update).await {
-                if let Some(warning) = preview
-                    .cautions
-                    .iter()
-                    .find(|it| it.contains(ANNOUNCEMENT_MARKER))
+                let mut nodes = preview.waves.iter().flatten();
+                let warning = nodes.find_map(|it| it.handover_warning.as_ref());
+                if let Some(warning) =
+                    warning.or_else(|| released_text::handover_warning(&preview.cautions))
                 {
                     note!("warning: {warning}");
                 }

@@ -22,7 +22,7 @@ use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::text::split_log;
 use aegis_updates_core::decision::wait::Wait;
 use aegis_updates_core::decision::wait_reasons::{DATA_LOSS_PENDING, DATA_LOST, OUT_OF_ROTATION};
-use aegis_updates_core::host_machine::FALLBACK_NOTE;
+use aegis_updates_core::fleet::observation::Outlook;
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::plans::progress::Step;
 use futures_util::stream::BoxStream;
@@ -259,8 +259,8 @@ fn concerns(wait: &Wait, plan: &Plan) -> bool {
 /// that shows its last node back in rotation, and before a host has reported a pending loss, so this
 /// waits briefly for both.
 async fn settled_summary(session: &Session, plan: &Plan) -> Option<Summary> {
-    let mut details = plan.nodes.iter().flat_map(|node| &node.detail);
-    let falls_back = details.any(|detail| detail.contains(FALLBACK_NOTE));
+    let mut nodes = plan.nodes.iter();
+    let falls_back = nodes.any(|node| node.effective_outlook() == Some(Outlook::FallsBack));
     let deadline = Instant::now()
         + if falls_back {
             FALLBACK_TIMEOUT

@@ -1,5 +1,4 @@
-//! The flags that select the nodes to update or restart: `--nodes`, `--scope` (a named group of
-//! nodes) and `--labels`.
+//! The flags that select the nodes to update or restart: `--nodes`, `--scope` and `--labels`.
 
 use aegis_updates_api::plans::CreatePlan;
 use aegis_updates_core::base::ids::NodeName;

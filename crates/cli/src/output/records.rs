@@ -1,5 +1,5 @@
-//! Formats records of the journal (the cluster's audit log), either as one-line summaries or with
-//! all their fields. Each record holds one fact (an audit event) and the actor that caused it.
+//! Formats records of the journal, either as one-line summaries or with all their fields. Each
+//! record holds one fact and the actor that caused it.
 
 use aegis_updates_api::journal::{RawFact, Record};
 use aegis_updates_core::base::text::split_log;

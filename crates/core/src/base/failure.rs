@@ -1,8 +1,7 @@
 //! The categories of failure in a node's update. Every failed step is reported with one.
 //!
 //! The steps are staging (fetch and verify the binary), drain, flush, apply (replace the binary),
-//! restart, the health check, and rejoining the database's peers. A *hard fork* is an update that
-//! stops every database before it starts any.
+//! restart, the health check, and rejoining the database's peers.
 
 use std::fmt;
 

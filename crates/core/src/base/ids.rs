@@ -36,7 +36,7 @@ pub struct PlanId(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SnapshotId(pub u64);
 
-/// A per-node fencing token that increases with each intent (desired state) given to the node.
+/// A per-node fencing token that increases with each intent given to the node.
 ///
 /// Generations compare first by the cluster's incarnation, which increases when the cluster is
 /// recovered, and then by number.

@@ -1,11 +1,5 @@
 //! The system's limits and timeouts. Some are defaults that an operator can change, and the rest
 //! are fixed.
-//!
-//! A *grant* is the leader's decision to disrupt a node. A *permit* is a short lease that the
-//! node's host must then obtain before each disruptive step. *Run time* is the replicated clock
-//! that deadlines use. A *state snapshot* is a digest of the cluster state, signed by a majority.
-//! The *identity epoch* increases when the members, the administrators or the trusted repository
-//! change.
 
 use super::duration::Millis;
 

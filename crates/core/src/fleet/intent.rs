@@ -1,9 +1,8 @@
 //! Intents, grants and permits: how the cluster tells a host what to do with its node.
 //!
-//! An *intent* is a node's desired state. Each has a higher generation than the last, and hosts
-//! reject older generations. An intent that disrupts the node comes with a *grant*, the leader's
-//! decision to allow that. The host must also obtain a *permit* immediately before each disruptive
-//! step.
+//! Each intent has a higher generation than the last, and hosts reject older generations. An intent
+//! that disrupts the node comes with a grant. The host must also obtain a permit immediately before
+//! each disruptive step.
 //!
 //! A hard fork is an update whose old and new versions must never run together. Soaking is the last
 //! step of an update, in which the host watches the new binary for a while.
@@ -231,7 +230,6 @@ pub enum PermitKind {
 pub struct Permit {
     pub generation: Generation,
     pub kind: PermitKind,
-    /// A counter from the host's ledger (its durable progress record). The host acts only on its
-    /// newest attempt.
+    /// A counter from the host's ledger. The host acts only on its newest attempt.
     pub attempt: u64,
 }

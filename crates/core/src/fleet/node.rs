@@ -1,11 +1,6 @@
 //! A node's row in the replicated state. A node is one database and the daemon on its host.
 //!
-//! The row tracks the node's *intent* (desired state), the *permits* (leases for disruptive steps)
-//! that its host holds, and its *slot* (share of the disruption budget).
-//!
-//! Each intent has a *generation*, a number that increases with every intent. The *commit point* is
-//! the node's restart permit, after which only a rollback undoes the update. A *hard fork* is an
-//! update that stops every database before it starts any.
+//! The row tracks the node's intent, the permits that its host holds, and its slot.
 
 use std::collections::BTreeMap;
 

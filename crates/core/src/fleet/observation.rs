@@ -1,13 +1,10 @@
 //! The reports that a host commits to the Raft log about its node.
 //!
-//! Each report refers to a *generation*, which identifies one intent (desired state) of the node.
-//! Reports are numbered in the host's durable ledger, so sending one twice is harmless.
-//!
-//! The ledger is the host's on-disk record of its progress. A *permit* is the lease that a host
-//! needs before a disruptive step, and a hard fork is an update that stops every database before it
-//! starts any.
+//! Each report refers to a generation. Reports are numbered in the host's durable ledger, so
+//! sending one twice is harmless.
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
@@ -28,6 +25,21 @@ pub struct Observation {
     pub sequence: u64,
     pub database: Database,
     pub report: Report,
+    /// Accompanies data notes or a failure. Every member ignores it below cluster version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outlook: Option<Outlook>,
+}
+
+/// What to expect of a node after its host's report. The values are in order of severity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Outlook {
+    /// The host has exported what the drained database holds only in memory.
+    RebootKeepsData,
+    RebootMayLoseData,
+    /// The rollback failed, and the host will try to reinstall the binary that worked.
+    FallsBack,
 }
 
 /// The database as the host sees it at the moment of the report.

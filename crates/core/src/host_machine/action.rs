@@ -1,12 +1,9 @@
 //! The outputs of the host state machine (`advance`), which decides each step of a node's update
 //! but performs no I/O.
 //!
-//! An `Action` is an instruction to the *driver*, the daemon's loop around `advance`. An `Effect`
-//! is one operation on the host, which the executor performs. Only `advance` decides when an effect
+//! An `Action` is an instruction to the driver, the daemon's loop around `advance`. An `Effect` is
+//! one operation on the host, which the executor performs. Only `advance` decides when an effect
 //! runs and what follows it.
-//!
-//! The *ledger* is the host's durable state, and its *outbox* holds the reports that the cluster
-//! has not acknowledged yet.
 
 use serde::{Deserialize, Serialize};
 
@@ -33,8 +30,8 @@ pub enum Action {
     /// Propose a report to the log. It may be lost, because the machine resends it until
     /// `AppliedState` shows its sequence number.
     Propose(Observation),
-    /// Request a permit (a short lease for a disruptive step). The leader appends it only if its
-    /// safety checks pass. The request may be lost, because a new attempt follows.
+    /// Request a permit. The leader appends it only if its safety checks pass. The request may be
+    /// lost, because a new attempt follows.
     RequestPermit(Permit),
     /// Run an effect. Only one is in flight on a host, and it ends with one `Input::EffectDone`
     /// that has the same ID.

@@ -3,11 +3,6 @@
 //!
 //! The steps are functions in the sibling modules. `StepContext` gives them the state and the few
 //! operations that they share.
-//!
-//! A *generation* is the increasing number of an *intent*, the work that the leader assigns to a
-//! node. The *ledger* is the host's durable state, and `Memory` is the state that a daemon restart
-//! loses. An *effect* is one operation on the host, such as stopping the database. A *permit* is a
-//! short lease that a host needs from the leader before it drains or restarts its database.
 
 use super::action::{Action, Effect};
 use super::input::{EffectDone, HealthProbe, Input, Now};

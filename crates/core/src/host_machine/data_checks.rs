@@ -8,10 +8,9 @@
 //!              count, decide)                                         +-> less data: stay drained
 //! ```
 //!
-//! A *rehearsal* is a trial run of the new binary on a copy of the data. Writes that peers replicate
-//! to the node during its restart are stored (held) and replayed afterwards. From `Protect` on, the
-//! node is *unverified*, and no path returns it to rotation before a `Compare` has passed. The
-//! *ledger* is the host's durable state.
+//! Writes that peers replicate to the node during its restart are stored (held) and replayed
+//! afterwards. From `Protect` on, the node is unverified, and no path returns it to rotation before
+//! a `Compare` has passed.
 //!
 //! `data::procedure` implements the effects. If the node's assigned work (its intent) has no data
 //! policy, they are all skipped.
@@ -29,7 +28,7 @@ use crate::data::reasons::{Finding, Hold};
 use crate::data::status::LostData;
 use crate::data::task::DataTask;
 use crate::fleet::intent::Goal;
-use crate::fleet::observation::{Notice, Report};
+use crate::fleet::observation::{Notice, Outlook, Report};
 use crate::plans::data_policy::{DataPolicy, RehearsalReview};
 use crate::plans::progress::Step;
 
@@ -78,6 +77,8 @@ pub struct DataOutcome {
     /// Replicated writes were dropped or a rehearsal needs a review, so the plan must pause.
     pub pause: bool,
     pub lost: Vec<LostData>,
+    /// Only the export for a reboot sets this.
+    pub outlook: Option<Outlook>,
 }
 
 impl DataOutcome {
@@ -277,6 +278,7 @@ pub(super) fn data_effect_done(
         notes,
         pause,
         lost,
+        ..
     } = match output {
         EffectOutput::Data(outcome) => outcome.clone(),
         _ => DataOutcome::default(),

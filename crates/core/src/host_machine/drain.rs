@@ -4,11 +4,11 @@
 //! These steps precede the swap, so a failure returns the node to rotation unchanged (a revert). A
 //! database that is down is neither drained nor flushed.
 //!
-//! Each step consists of parts (`Work::part`). The *ledger* is the host's durable state,
-//! and an *answer* is the result that the host reports for its work.
+//! Each step consists of parts (`Work::part`).
 
 use super::action::{BinarySource, Effect};
 use super::context::{Flow, StepContext};
+use super::data_checks::DataOutcome;
 use super::input::{Failure, FailureKind, HealthProbe};
 use super::ledger::Work;
 use super::part::{DrainPart, FilesPart, FlushPart};
@@ -19,7 +19,7 @@ use crate::base::failure::Class;
 use crate::data::procedure::RebootNote;
 use crate::data::unknown::Unknown;
 use crate::fleet::intent::Goal;
-use crate::fleet::observation::{IntentResult, Report};
+use crate::fleet::observation::{IntentResult, Outlook, Report};
 use crate::plans::balancer_waits::BalancerWait;
 use crate::plans::deadlines::InFlight;
 use crate::plans::progress::Step;
@@ -81,20 +81,20 @@ pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &Hea
 
 /// Reports what a reboot keeps and loses. The node then needs a `Compare`, which imports the export
 /// before clients return.
-pub(super) fn export_done(context: &mut StepContext, notes: &[String]) {
+pub(super) fn export_done(context: &mut StepContext, outcome: &DataOutcome) {
     context.ledger.is_unverified = true;
-    if !notes.is_empty() {
-        report_notes(context, notes.to_vec());
+    if !outcome.notes.is_empty() {
+        report_notes(context, outcome.notes.clone(), outcome.outlook);
     }
 }
 
 /// Reports the failure, because the drain of an unhealthy database continues without its export.
 pub(super) fn export_failed(context: &mut StepContext, failure: &Failure) {
     let note = RebootNote::NotExported(Unknown::failed(&failure.detail));
-    report_notes(context, vec![note.to_string()]);
+    report_notes(context, vec![note.to_string()], Some(note.outlook()));
 }
 
-fn report_notes(context: &mut StepContext, notes: Vec<String>) {
+fn report_notes(context: &mut StepContext, notes: Vec<String>, outlook: Option<Outlook>) {
     reports::report(
         context,
         Report::Data {
@@ -102,6 +102,7 @@ fn report_notes(context: &mut StepContext, notes: Vec<String>) {
             pause: false,
         },
     );
+    reports::attach_outlook(context, outlook);
 }
 
 /// Waits until an operator's drain ends. A reboot or a quorum loss does not end it, because

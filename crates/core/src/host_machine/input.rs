@@ -1,12 +1,8 @@
 //! Inputs to `advance`, the state machine that decides what a database host does next: replicated
 //! state, health probes, results of operations, and time.
 //!
-//! The *driver*, the daemon's loop around `advance`, may repeat an input that describes a state at
+//! The driver, the daemon's loop around `advance`, may repeat an input that describes a state at
 //! any time. `EffectDone`, the rejections, `Repaired` and `DataLost` are one-time events.
-//!
-//! The leader assigns work to a node as an *intent*, numbered by an increasing *generation*. The
-//! host carries it out as *effects*, single operations such as a stop. Before it drains or restarts
-//! its database, it needs a *permit*, a short lease from the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,8 +36,8 @@ pub struct Now {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
     /// The daemon has started and holds the executor's lock, so no older effect is still running.
-    /// An effect that the ledger (the durable state) shows as in flight may be complete, partial or
-    /// not started. This is always the first input.
+    /// An effect that the ledger shows as in flight may be complete, partial or not started. This
+    /// is always the first input.
     Restarted,
     /// Time has passed. Sent several times a second.
     Tick,
@@ -117,8 +113,7 @@ pub struct AppliedState {
     /// The node is observe-only: the agent does nothing to its database except keep it running.
     #[serde(rename = "watched")]
     pub observe_only: bool,
-    /// In a hard fork (an update of all nodes together), another node is not verified yet, so this
-    /// one must stay out of rotation.
+    /// In a hard fork, another node is not verified yet, so this one must stay out of rotation.
     #[serde(rename = "others_behind")]
     pub others_unverified: bool,
     /// The duration of an operator's drain has elapsed.

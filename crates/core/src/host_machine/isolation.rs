@@ -12,10 +12,6 @@
 //!
 //! Recovery runs outside the disruption budget, so `may_stop` keeps several hosts from going down
 //! together. `restore` performs the restore.
-//!
-//! A *generation* is the increasing number of an *intent*, the work that the leader assigns to a
-//! node. The *ledger* is the host's durable state. An *answer* is the reported result of that work.
-//! The *rollback target* is the binary that ran before the update.
 
 use super::context::{Flow, StepContext};
 use super::input::HealthProbe;
@@ -205,8 +201,7 @@ fn replace_external_binary(context: &mut StepContext) -> Option<Flow> {
     Some(restore::begin_restore(context, &probe, last_good))
 }
 
-/// Whether the node is past the commit point of a hard fork (an update of all nodes together)
-/// whose outcome this host does not know.
+/// Whether the node is past the commit point of a hard fork whose outcome this host does not know.
 ///
 /// The host must then neither start the database nor return it to rotation, because other nodes
 /// may run the incompatible version. During a rollback, this applies only while the new release

@@ -3,11 +3,6 @@
 //!
 //! The ledger is plain data, which the daemon stores on `Action::Persist`. Volatile state is in
 //! `memory`.
-//!
-//! The leader assigns work to a node as an *intent*, numbered by an increasing *generation*. The
-//! host carries it out as *effects* (single operations, such as a stop) and reports the result as
-//! its *answer*. The swap of the binary is the *commit point*, after which only a rollback can undo
-//! an update. A *permit* is a short lease from the leader to drain or restart the database.
 
 use std::collections::{BTreeMap, BTreeSet};
 

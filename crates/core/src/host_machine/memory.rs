@@ -4,9 +4,6 @@
 //! `Memory` holds the latest health probe, counters and retry times. It is lost when the daemon
 //! exits, and rebuilt from new inputs. This file also detects crash loops, and computes when the
 //! daemon must next probe or wake up.
-//!
-//! A *generation* numbers the work that the leader assigns to the node. An *effect* is one
-//! operation on the host, such as a download or a stop.
 
 use std::collections::BTreeSet;
 
@@ -196,7 +193,7 @@ impl Host {
     }
 
     /// Returns when the current step's timed wait ends: the drain grace period, the settling time
-    /// after the node is ready, or the soak (the time that it must stay healthy).
+    /// after the node is ready, or the soak.
     fn wait_ends_ms(&self) -> Option<u64> {
         let work = self.ledger.work.as_ref()?;
         let Phase::At(step) = work.phase else {

@@ -16,10 +16,10 @@
 //!                     Ledger (durable), Memory (volatile)
 //! ```
 //!
-//! The leader gives each node an *intent* (its desired state), numbered by an increasing
-//! *generation*. The host works only on the newest generation, and ends that work by reporting an
-//! *answer* (its result). Before each disruptive step it needs a *permit*, a short lease that the
-//! leader grants only if the safety checks still pass. An update or a rollback runs these steps:
+//! The leader gives each node an *intent*, numbered by an increasing *generation*. The host works
+//! only on the newest generation, and ends that work by reporting an *answer*. Before each
+//! disruptive step it needs a *permit*, a short lease that the leader grants only if the safety
+//! checks still pass. An update or a rollback runs these steps:
 //!
 //! ```text
 //! Accepted
@@ -105,9 +105,6 @@ pub use input::{
 pub use ledger::Work;
 pub use ledger::{Ledger, Phase};
 pub use memory::Host;
-
-/// Part of a failed rollback's detail if the host will start the current binary again.
-pub const FALLBACK_NOTE: &str = "the host will try to reinstall the binary that worked";
 
 /// Processes one input and returns the actions to perform, in order.
 ///

@@ -1,17 +1,12 @@
 //! Decides when a host takes on new work from the leader, and requests permission for disruptive
 //! steps.
 //!
-//! The leader assigns work as an *intent*, numbered by an increasing *generation*. The host accepts
-//! only a higher generation, and never while an operation (*effect*) of the previous one is
-//! running, so that two generations cannot act at once.
+//! The leader assigns work as an intent, numbered by an increasing generation. The host accepts
+//! only a higher generation, and never while an operation of the previous one is running, so that
+//! two generations cannot act at once.
 //!
-//! A *permit* is a short lease to drain, restart or start the database. The leader repeats its
-//! safety checks before it grants one, so that a host cannot take its node down on an outdated
-//! decision.
-//!
-//! The *ledger* is the host's durable state. The *commit point* is the swap of the binary, after
-//! which only a rollback can undo an update. An *answer* is the result that the host reports for
-//! its assigned work.
+//! The leader repeats its safety checks before it grants a permit, so that a host cannot take its
+//! node down on an outdated decision.
 
 use super::action::{Action, Effect};
 use super::context::StepContext;
@@ -111,9 +106,9 @@ pub(super) fn accept_new_generation(context: &mut StepContext) {
     }
 }
 
-/// Cancels a download, drain wait or rehearsal (a trial run on a copy of the data) whose
-/// generation is superseded, so that it does not delay the next one. A host that has lost
-/// contact with the quorum also cancels a drain wait, to return the node to rotation.
+/// Cancels a download, drain wait or rehearsal whose generation is superseded, so that it does not
+/// delay the next one. A host that has lost contact with the quorum also cancels a drain wait, to
+/// return the node to rotation.
 pub(super) fn cancel_if_superseded(context: &mut StepContext) {
     let Some(in_flight) = &context.ledger.in_flight else {
         return;

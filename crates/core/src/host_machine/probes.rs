@@ -1,11 +1,10 @@
 //! Updates the host state machine's view of the database from health probes and from the results of
-//! operations on the host (*effects*).
+//! operations on the host (effects).
 //!
 //! This module also detects external changes to the process or the binary. It only reports them;
 //! `isolation` decides whether to react.
 //!
-//! The *ledger* is the host's durable state. The *last good binary* is the one to which recovery
-//! returns.
+//! The last good binary is the one to which recovery returns.
 
 use super::action::Effect;
 use super::context::StepContext;
@@ -263,9 +262,7 @@ pub(super) fn record_effect_result(
             }
         }
         (Effect::Data(effect), _) => data_checks::data_effect_done(context, effect, output),
-        (Effect::Flush { .. }, EffectOutput::Data(outcome)) => {
-            drain::export_done(context, &outcome.notes)
-        }
+        (Effect::Flush { .. }, EffectOutput::Data(outcome)) => drain::export_done(context, outcome),
         (Effect::Stop { .. }, _) => forget_process(context),
         (Effect::Start { .. }, EffectOutput::Started { process, digest }) => {
             forget_process(context);

@@ -1,12 +1,10 @@
 //! Sends the host's reports to the Raft log.
 //!
-//! Reports are numbered, stored in the outbox of the ledger (the host's durable state), and sent
-//! one at a time until the log shows them.
+//! Reports are numbered, stored in the outbox of the ledger, and sent one at a time until the log
+//! shows them.
 //!
-//! A *generation* numbers the work that the leader assigns to the node, and the *answer* is the
-//! result of that work. A *notice* reports a change outside any work. The answer is reported again
-//! if the database changes afterwards, so that the leader stops counting a recovered node as
-//! unavailable.
+//! The answer is reported again if the database changes afterwards, so that the leader stops
+//! counting a recovered node as unavailable.
 
 use super::action::Action;
 use super::context::StepContext;
@@ -14,7 +12,7 @@ use super::input::AppliedState;
 use super::ledger::Phase;
 use crate::base::duration::Millis;
 use crate::base::ids::Generation;
-use crate::fleet::observation::{Database, IntentResult, Notice, Observation, Report};
+use crate::fleet::observation::{Database, IntentResult, Notice, Observation, Outlook, Report};
 use crate::plans::progress::Step;
 
 /// A commit takes milliseconds, so a report that is not applied within this time is presumed lost.
@@ -51,6 +49,7 @@ pub(super) fn report(context: &mut StepContext, report: Report) {
         sequence: context.ledger.sequence,
         database: database(context),
         report,
+        outlook: None,
     };
     context.ledger.reported = Some(observation.database.clone());
     context.memory.differs_since_ms = None;
@@ -63,6 +62,13 @@ pub(super) fn report(context: &mut StepContext, report: Report) {
         if let Some(index) = context.ledger.outbox.iter().position(is_droppable) {
             context.ledger.outbox.remove(index);
         }
+    }
+}
+
+/// Sets the outlook of the report that was just added.
+pub(super) fn attach_outlook(context: &mut StepContext, outlook: Option<Outlook>) {
+    if let Some(newest) = context.ledger.outbox.last_mut() {
+        newest.outlook = outlook;
     }
 }
 
@@ -148,9 +154,12 @@ fn repeat_answer(context: &mut StepContext, answer: IntentResult, is_committed: 
         answer: answer.clone(),
         database: current,
     };
-    context.ledger.outbox.retain(|pending| {
-        pending.generation != generation || !matches!(pending.report, Report::Finished { .. })
-    });
+    let is_copy = |pending: &Observation| {
+        pending.generation == generation && matches!(pending.report, Report::Finished { .. })
+    };
+    let copy = context.ledger.outbox.iter().find(|it| is_copy(it));
+    let outlook = copy.and_then(|it| it.outlook);
+    context.ledger.outbox.retain(|it| !is_copy(it));
     report(
         context,
         Report::Finished {
@@ -158,6 +167,7 @@ fn repeat_answer(context: &mut StepContext, answer: IntentResult, is_committed: 
             used_restart_permit: is_committed,
         },
     );
+    attach_outlook(context, outlook);
 }
 
 /// Whether the work belongs to the newest generation. The log rejects an answer to any other.

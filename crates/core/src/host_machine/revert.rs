@@ -5,10 +5,6 @@
 //! binary if necessary, removes the prepared file, undrains the node and makes it ready. `clean_up`
 //! does the same outside any work, so that no healthy node stays drained. It also saves the last
 //! good binary, and starts a database that a failed plan left down.
-//!
-//! An *answer* is the result that the host reports for its assigned work. The *ledger* is the
-//! host's durable state. The *commit point* is the swap of the binary, after which only a rollback
-//! can undo an update.
 
 use super::action::{BinarySource, Effect};
 use super::context::{Flow, StepContext};
@@ -210,8 +206,8 @@ pub(super) fn clean_up(context: &mut StepContext, probe: &HealthProbe) -> Flow {
     if context.ledger.prepared.is_some() {
         return context.run_effect(EffectOwner::Cleanup, Effect::RemovePrepared);
     }
-    // In an unfinished hard fork (an update of all nodes together), this node may be the only
-    // one on its release, so it must not serve.
+    // In an unfinished hard fork, this node may be the only one on its release, so it must not
+    // serve.
     let must_stay_drained = isolation::is_in_unresolved_hard_fork(context);
     let is_clean = !context.ledger.drained
         && context.ledger.ready

@@ -1,10 +1,8 @@
-//! The `Staging` step: run the preflight checks, report the rollback target (the binary to return
-//! to), download and verify the new binary, and rehearse it on a copy of the data if the plan asks
-//! for that.
+//! The `Staging` step: run the preflight checks, report the rollback target, download and verify
+//! the new binary, and rehearse it on a copy of the data if the plan asks for that.
 //!
 //! Staging does not disrupt the database, so it needs no permit from the leader. It ends through
-//! `revert_and_answer`, which leaves the node in rotation and reports the result. *Drift* is a
-//! change made outside aegis-updates.
+//! `revert_and_answer`, which leaves the node in rotation and reports the result.
 
 use super::action::Effect;
 use super::context::{Flow, StepContext};

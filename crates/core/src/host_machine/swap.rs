@@ -1,11 +1,8 @@
 //! The `Swapping` and `Restarting` steps: obtain the restart permit, rename the new binary into
 //! place, stop the old process and start the new one.
 //!
-//! The restart permit is a short lease from the leader. Using it for the rename is the update's
-//! *commit point*: from then on, the work either runs to its reported result or is rolled back.
-//!
-//! A *hard fork* is an update in which all nodes stop together, because the two versions must never
-//! run at once. The *ledger* is the host's durable state.
+//! Using the restart permit for the rename is the update's commit point: from then on, the work
+//! either runs to its reported result or is rolled back.
 
 use super::action::{DataCopy, Effect, LaunchConfig, Restore};
 use super::context::{Flow, StepContext};

@@ -2,12 +2,12 @@
 //! `Soaking`.
 //!
 //! The database must be healthy at the expected version before the node returns to rotation. It
-//! must then *soak*, that is stay healthy for a set time, before the host reports success and the
-//! next node can be updated. This keeps a bad release from reaching clients or further nodes.
+//! must then soak before the host reports success and the next node can be updated. This keeps a
+//! bad release from reaching clients or further nodes.
 //!
-//! Each step consists of parts (`Work::part`). *Host checks* are the plan's hooks and the
-//! checks in the host's configuration. A *baseline* is the time at which a peer database last saw
-//! this node before the restart. *Aegis* is the database.
+//! Each step consists of parts (`Work::part`). Host checks are the plan's hooks and the checks in
+//! the host's configuration. A baseline is the time at which a peer database last saw this node
+//! before the restart.
 
 use std::collections::BTreeMap;
 
@@ -210,9 +210,8 @@ fn await_catch_up(
     }
 }
 
-/// Whether a hard fork (an update of all nodes together) must keep this node out of rotation
-/// until every node is verified. Otherwise clients could write to a release that is rolled back
-/// because another node fails to start it.
+/// Whether a hard fork must keep this node out of rotation until every node is verified. Otherwise
+/// clients could write to a release that is rolled back because another node fails to start it.
 fn waits_for_others(context: &StepContext, work: &Work) -> bool {
     let applied = context.memory.applied.as_ref();
     let has_unverified_peers = applied.is_none_or(|applied| applied.others_unverified);

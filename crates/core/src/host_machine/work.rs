@@ -1,13 +1,10 @@
-//! Dispatches the host's current work (the *intent* that the leader assigned) to its step, and
+//! Dispatches the host's current work (the intent that the leader assigned) to its step, and
 //! implements the transitions that all steps share.
 //!
-//! The steps are in `staging`, `drain`, `swap` and `verify`. The swap of the binary is the *commit
-//! point*. A failure before it returns the node to rotation unchanged (a revert). After it, only a
-//! rollback can undo the update. A step consists of parts (`Work::part`), each of which
-//! usually runs one *effect*, an operation on the host such as a stop.
-//!
-//! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
-//! database. An *answer* is the result that the host reports for its assigned work.
+//! The steps are in `staging`, `drain`, `swap` and `verify`. The swap of the binary is the commit
+//! point. A failure before it returns the node to rotation unchanged (a revert). After it, only a
+//! rollback can undo the update. A step consists of parts (`Work::part`), each of which usually
+//! runs one effect.
 
 use super::action::Effect;
 use super::context::{Flow, StepContext};
@@ -20,7 +17,7 @@ use super::{data_loss, drain, fallback, permits, probes, reports, revert, stagin
 use crate::base::failure::Class;
 use crate::base::text::quotes_log;
 use crate::fleet::intent::{Goal, Intent, PermitKind};
-use crate::fleet::observation::{IntentResult, Rejoin, Report};
+use crate::fleet::observation::{IntentResult, Outlook, Rejoin, Report};
 use crate::plans::progress::Step;
 
 /// Makes one transition in the current phase, or cleans up if there is no unfinished work.
@@ -194,8 +191,8 @@ pub(super) fn handle_work_result(
 ) {
     match result {
         Ok(EffectOutput::Peers(peers)) => verify::handle_peer_responses(context, peers),
-        // The ledger (the host's durable state) tracks data effects, so they complete no part.
-        // The exception is the rehearsal, a trial run on a copy of the data.
+        // The ledger tracks data effects, so they complete no part. The exception is the rehearsal,
+        // a trial run on a copy of the data.
         Ok(_) if matches!(completed_effect, Effect::Data(effect) if !matches!(effect, DataEffect::Rehearse(_))) =>
             {}
         Ok(output) => complete_part(context, completed_effect, &output),
@@ -253,7 +250,9 @@ pub(super) fn fail(
         detail: add_log_hint(context, class, detail),
     };
     if context.work().is_some_and(|work| work.past_commit_point) {
+        let outlook = will_fall_back(context, class).then_some(Outlook::FallsBack);
         reports::report_answer(context, answer);
+        reports::attach_outlook(context, outlook);
         return Flow::Continue;
     }
     revert::revert_and_answer(context, answer)
@@ -279,16 +278,26 @@ fn suspect_settings(context: &StepContext, class: Class) -> Option<(String, Clas
     Some((settings, if can_quarantine { blameless } else { class }))
 }
 
+/// Whether the database failed to start or to become healthy. After a failed restore, it was never
+/// started.
+fn has_process_failed(context: &StepContext, class: Class) -> bool {
+    matches!(
+        class,
+        Class::HealthGateFailed | Class::LauncherActivationFailed
+    ) && context.ledger.awaiting_restore.is_none()
+}
+
+fn will_fall_back(context: &StepContext, class: Class) -> bool {
+    let (probe, work) = (context.memory.probe.as_ref(), context.work());
+    has_process_failed(context, class)
+        && probe.is_some_and(|it| !it.responds())
+        && work.is_some_and(|it| it.past_commit_point && it.working_binary.is_some())
+}
+
 /// Adds a pointer to the database's log if the database failed to start or to become healthy.
 fn add_log_hint(context: &StepContext, class: Class, detail: String) -> String {
     let manager = context.memory.probe.as_ref().map(|probe| &probe.manager);
-    let needs_log = matches!(
-        class,
-        Class::HealthGateFailed | Class::LauncherActivationFailed
-    );
-    // If the restore failed, the database was never started and its log has nothing to add.
-    let needs_log = needs_log && context.ledger.awaiting_restore.is_none();
-    let Some(manager) = manager.filter(|_| needs_log) else {
+    let Some(manager) = manager.filter(|_| has_process_failed(context, class)) else {
         return detail;
     };
     // A failed start already includes its own, newer description.
@@ -299,15 +308,8 @@ fn add_log_hint(context: &StepContext, class: Class, detail: String) -> String {
     let is_quoted = quotes_log(&detail) || cause.as_deref().is_some_and(quotes_log);
     let hint = (!is_quoted && !manager.log_hint.is_empty())
         .then(|| format!("database log: {}", manager.log_hint));
-    let is_down = context
-        .memory
-        .probe
-        .as_ref()
-        .is_some_and(|it| !it.responds());
-    let has_fallback = context
-        .work()
-        .is_some_and(|it| it.past_commit_point && it.working_binary.is_some());
-    let fallback = (is_down && has_fallback).then(|| super::FALLBACK_NOTE.to_owned());
+    let fallback = will_fall_back(context, class)
+        .then(|| "the host will try to reinstall the binary that worked".to_owned());
     let parts: Vec<String> = [Some(detail), fallback, cause, hint]
         .into_iter()
         .flatten()

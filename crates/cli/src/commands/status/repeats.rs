@@ -4,6 +4,7 @@
 //! and several nodes may fail alike.
 
 use aegis_updates_api::summary::Summary;
+use aegis_updates_core::released_text;
 
 /// Text below this length, about one line, is easier to read again than to look up.
 const LONG_CAUSE: usize = 100;
@@ -39,10 +40,8 @@ impl Repeats {
 
     /// Replaces the first long run of known clauses. The first clause names the subject, and stays.
     fn without_known_cause(&self, message: &str) -> String {
-        let starts = separators(message, &[": ", "; "]);
-        let mut ends = separators(message, &["; ", " (for "]);
-        ends.push(message.len());
-        for start in starts.into_iter().map(|at| at + ": ".len()) {
+        let (starts, ends) = released_text::cause_bounds(message);
+        for start in starts {
             let is_known = |end: &&usize| {
                 **end >= start + LONG_CAUSE
                     && self.0.iter().any(|it| it.contains(&message[start..**end]))
@@ -53,23 +52,6 @@ impl Repeats {
         }
         message.to_owned()
     }
-}
-
-/// Returns the offsets of `patterns` outside commands and quoted logs.
-fn separators(message: &str, patterns: &[&str]) -> Vec<usize> {
-    let mut closing = None;
-    let mut offsets = Vec::new();
-    for (at, character) in message.char_indices() {
-        match character {
-            _ if closing.is_some() => closing = closing.filter(|it| *it != character),
-            '`' => closing = Some('`'),
-            '«' => closing = Some('»'),
-            _ if message[at..].starts_with(": «") => {}
-            _ if patterns.iter().any(|it| message[at..].starts_with(it)) => offsets.push(at),
-            _ => {}
-        }
-    }
-    offsets
 }
 
 #[cfg(test)]

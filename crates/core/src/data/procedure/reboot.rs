@@ -13,11 +13,7 @@ use crate::data::host::{DataHost, Process};
 use crate::data::reading::Loss;
 use crate::data::reasons::describe_export;
 use crate::data::unknown::Unknown;
-
-/// Begins each note that names a loss. The cluster stores notes as text, and the CLI matches this.
-pub const REBOOT_WARNING: &str = "a reboot ";
-/// Begins the note that confirms an export. The CLI matches this too.
-pub const REBOOT_EXPORT: &str = "exported ";
+use crate::fleet::observation::Outlook;
 
 /// What a reboot does to a drained node's data.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,12 +80,21 @@ pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNot
     Ok(notes)
 }
 
+impl RebootNote {
+    pub const fn outlook(&self) -> Outlook {
+        match self {
+            Self::Exported(_) => Outlook::RebootKeepsData,
+            _ => Outlook::RebootMayLoseData,
+        }
+    }
+}
+
 impl fmt::Display for RebootNote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let warning = match self {
             Self::Exported(export) => {
                 let export = describe_export(*export);
-                return write!(f, "{REBOOT_EXPORT}{export}, which the daemon imports after a reboot during this drain");
+                return write!(f, "exported {export}, which the daemon imports after a reboot during this drain");
             }
             Self::Unexportable(loss) => format!("may lose what cannot be exported from the {loss}"),
             Self::NotExported(why) => format!("may lose all secrets and the shield's settings, which were not exported: {why}"),
@@ -101,6 +106,6 @@ impl fmt::Display for RebootNote {
                 format_names(nodes)
             ),
         };
-        write!(f, "{REBOOT_WARNING}{warning}")
+        write!(f, "a reboot {warning}")
     }
 }

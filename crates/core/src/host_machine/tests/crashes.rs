@@ -1,14 +1,9 @@
 //! Tests that a host's update survives daemon crashes, reboots and lost reports. After a crash
-//! before or after any *effect* (an operation on the host), the work resumes at the same step, and
-//! no step takes effect twice.
+//! before or after any effect, the work resumes at the same step, and no step takes effect twice.
 //!
 //! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
 //! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
 //! `finish` runs until it reports a result. `rollback(false)` is the rollback of a healthy node.
-//!
-//! A *generation* numbers the work that the leader assigns. A *permit* is a short lease that a host
-//! needs from the leader before it drains or restarts its database. A *revert* returns a node to
-//! rotation on its unchanged binary.
 
 use super::harness::{CrashPoint, Harness, new, old, rollback, stage, update};
 use crate::fleet::intent::PermitKind;

@@ -3,7 +3,7 @@
 //!
 //! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
 //! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
-//! `finish` runs until it reports a result. `contact = false` *isolates* the host: it sees no Raft
+//! `finish` runs until it reports a result. `contact = false` isolates the host: it sees no Raft
 //! commits, and must recover without the leader.
 
 use super::harness::{Harness, new, old};

@@ -3,12 +3,8 @@
 //!
 //! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
 //! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
-//! `finish` runs until it reports a result. `contact = false` *isolates* the host, which it notices
+//! `finish` runs until it reports a result. `contact = false` isolates the host, which it notices
 //! after some time without a Raft commit.
-//!
-//! The *commit point* is the swap of the binary. Before it, a *revert* returns the node to rotation
-//! unchanged. After it, only a rollback can undo the update. A *permit* is a short lease that a
-//! host needs from the leader before it drains or restarts its database.
 
 use super::harness::{Harness, binary, new, old, stage, update};
 use crate::base::digest::Digest;

@@ -5,11 +5,6 @@
 //! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
 //! `finish` runs until it reports a result. `rollback(true)` is the rollback of a node that the
 //! leader saw as unhealthy.
-//!
-//! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
-//! database. A *generation* numbers the work that the leader assigns. The *commit point* is the
-//! swap of the binary. Before it, a *revert* returns the node to rotation unchanged. After it, only
-//! a rollback can undo the update.
 
 use super::harness::{Harness, new, old, rollback, stage, update};
 use crate::base::limits::{PERMIT_LEASE, PERMIT_WAIT};

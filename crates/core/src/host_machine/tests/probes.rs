@@ -5,8 +5,7 @@
 //! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
 //! `finish` runs until it reports a result.
 //!
-//! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
-//! database. A probe is outdated if it started before the last change on the host (`changed_ms`).
+//! A probe is outdated if it started before the last change on the host (`changed_ms`).
 
 use super::harness::{CrashPoint, Harness, new, old, rollback, update};
 use crate::base::digest::Digest;

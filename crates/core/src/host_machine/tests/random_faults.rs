@@ -1,11 +1,10 @@
 //! A randomized test of the host state machine. It combines crashes, reboots, lost contact with the
-//! cluster, rejected permits, lost probes, unhealthy binaries, failing operations (*effects*) and
-//! new work from the leader. When the faults stop, the node must return to rotation.
+//! cluster, rejected permits, lost probes, unhealthy binaries, failing operations (effects) and new
+//! work from the leader. When the faults stop, the node must return to rotation.
 //!
 //! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
 //! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
-//! `finish` runs until it reports a result. A *permit* is a short lease that a host needs from the
-//! leader before it drains or restarts its database.
+//! `finish` runs until it reports a result.
 
 use super::harness::{CrashPoint, Harness, new, old, rollback, stage, update};
 use crate::base::digest::Digest;

@@ -5,9 +5,6 @@
 //! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
 //! `finish` runs until it reports a result. `contact = false` cuts the host off from the cluster,
 //! so reports stay in the outbox.
-//!
-//! A *generation* numbers the work that the leader assigns, and an *answer* is the reported result
-//! of that work. A *notice* reports a change outside any work.
 
 use super::harness::{Harness, new, old, stage, update};
 use crate::fleet::intent::{Goal, PermitKind};

@@ -4,8 +4,6 @@
 //! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
 //! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
 //! `finish` runs until it reports a result. `rollback(true)` is the rollback of an unhealthy node.
-//! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
-//! database.
 
 use super::harness::{Harness, new, old, rollback, update};
 use crate::base::failure::Class;

@@ -1,7 +1,6 @@
-//! Tests failures during a *revert*, which abandons an update and returns the node to rotation
-//! unchanged. A failing operation is tried three times, the result (the *answer*) is reported
-//! anyway, and cleanup finishes later. Also tests when a node that failed its update may serve
-//! again.
+//! Tests failures during a revert, which abandons an update and returns the node to rotation
+//! unchanged. A failing operation is tried three times, the result is reported anyway, and cleanup
+//! finishes later. Also tests when a node that failed its update may serve again.
 //!
 //! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
 //! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and

@@ -1,5 +1,5 @@
-//! Tests a host whose durable state (its *ledger*) was restored from an old copy, and so shows a
-//! finished update as still in progress. The host must not restart the database again.
+//! Tests a host whose ledger was restored from an old copy, and so shows a finished update as still
+//! in progress. The host must not restart the database again.
 //!
 //! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
 //! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and

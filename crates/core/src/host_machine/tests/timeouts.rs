@@ -4,9 +4,6 @@
 //! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
 //! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
 //! `finish` runs until it reports a result.
-//!
-//! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
-//! database. *Staging* downloads and verifies the new binary.
 
 use super::harness::{Harness, new, rollback, stage, update};
 use crate::base::limits::PERMIT_WAIT;

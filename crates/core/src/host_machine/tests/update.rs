@@ -3,10 +3,6 @@
 //! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
 //! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
 //! `finish` runs until it reports a result. `rollback(true)` is the rollback of an unhealthy node.
-//!
-//! *Staging* downloads the binary. The *commit point* is the swap of the binary, after which only a
-//! rollback can undo the update. To *soak* is to stay healthy for a set time afterwards. *Effects*
-//! are the operations that ran on the host, and the *answer* is the reported result.
 
 use super::harness::{Harness, binary, new, old, rollback, stage, update};
 use crate::base::failure::Class;

@@ -5,7 +5,6 @@
 //! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
 //! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
 //! `finish` runs until it reports a result. `rollback(false)` is the rollback of a healthy node.
-//! The *ledger* is the host's durable record of its progress.
 
 use std::collections::BTreeMap;
 

@@ -2,11 +2,6 @@
 //!
 //! The harness performs actions synchronously and can inject failures, crashes and freezes. On
 //! every call of `advance`, it checks the guarantees that the real driver relies on.
-//!
-//! A *generation* is the increasing number of an *intent*, the work that the leader assigns to a
-//! node. A *permit* is a short lease that a host needs from the leader before it drains or restarts
-//! its database. The *ledger* is the host's durable state. An *answer* is the result that the host
-//! reports for its assigned work. An *effect* is one operation on the host.
 
 mod effects;
 

@@ -1,0 +1,117 @@
+//! Recovers causes from text that has no typed cause beside it.
+//!
+//! Such text comes from an older daemon, from a cluster below version 5, or from the state and the
+//! journal, whose stored form is fixed. The phrases here are copies of what released builds wrote,
+//! and never change. New code carries a type instead of adding to this module.
+
+use crate::fleet::observation::Outlook;
+use crate::plans::data_policy::REVIEW_PAUSE;
+
+/// Stands in for `Progress::outlook`, given a node's failure and its data notes.
+pub fn outlook(detail: Option<&str>, notes: &[String]) -> Option<Outlook> {
+    let has_note = |prefix: &str| notes.iter().any(|it| it.starts_with(prefix));
+    let fallback = "the host will try to reinstall the binary that worked";
+    if detail.is_some_and(|it| it.contains(fallback)) {
+        Some(Outlook::FallsBack)
+    } else if has_note("a reboot ") {
+        Some(Outlook::RebootMayLoseData)
+    } else {
+        has_note("exported ").then_some(Outlook::RebootKeepsData)
+    }
+}
+
+/// Stands in for `DataStatus::rollback_needs_login`.
+pub fn needs_login(refusal: &str) -> bool {
+    refusal.contains("`database.credentials_file`")
+}
+
+/// Stands in for `PreviewNode::handover_warning`.
+pub fn handover_warning(cautions: &[String]) -> Option<&String> {
+    cautions
+        .iter()
+        .find(|it| it.contains(" is the database's primary: "))
+}
+
+/// Stands in for `PreviewNode::origin_failed`. Only an error from the origin names a URL.
+pub fn is_origin_error(artifact_error: &str) -> bool {
+    artifact_error.contains("://")
+}
+
+/// Stands in for `Preview::release_reused`.
+pub fn is_release_reused(selected_by: &str) -> bool {
+    selected_by.starts_with("plan ") || selected_by == "an earlier upload"
+}
+
+/// Returns the sentence for a plan's detail that is stored as a code, and any other detail as it is.
+pub fn explain_code(detail: &str) -> String {
+    if detail == REVIEW_PAUSE {
+        return "the rehearsal found that a rollback would lose data".to_owned();
+    }
+    let node = detail.strip_prefix("data_lost (");
+    match node.and_then(|rest| rest.strip_suffix(')')) {
+        Some(node) => format!("a loss of data was reported on {node}"),
+        None => detail.to_owned(),
+    }
+}
+
+/// Removes the announcement in `StoredText::rollback_notice` from a message, for display after the
+/// notice period has ended.
+pub(crate) fn without_rollback_notice(message: &str) -> String {
+    message
+        .replace("; everything is taken back unless it is paused", "")
+        .replace(
+            "; all nodes will be rolled back unless the plan is paused",
+            "",
+        )
+}
+
+/// Returns the offsets at which an embedded cause may start, and those at which it may end. The state
+/// and the journal store a node's failure inside other messages, without marking it.
+pub fn cause_bounds(message: &str) -> (Vec<usize>, Vec<usize>) {
+    let starts = separators(message, &[": ", "; "]).into_iter();
+    let mut ends = separators(message, &["; ", " (for "]);
+    ends.push(message.len());
+    (starts.map(|at| at + ": ".len()).collect(), ends)
+}
+
+/// Returns the offsets of `patterns` outside commands and quoted logs.
+fn separators(message: &str, patterns: &[&str]) -> Vec<usize> {
+    let mut closing = None;
+    let mut offsets = Vec::new();
+    for (at, character) in message.char_indices() {
+        match character {
+            _ if closing.is_some() => closing = closing.filter(|it| *it != character),
+            '`' => closing = Some('`'),
+            '«' => closing = Some('»'),
+            _ if message[at..].starts_with(": «") => {}
+            _ if patterns.iter().any(|it| message[at..].starts_with(it)) => offsets.push(at),
+            _ => {}
+        }
+    }
+    offsets
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::carry::Export;
+    use crate::data::procedure::RebootNote;
+
+    /// Older clients, and clusters below version 5, depend on today's wording too.
+    #[test]
+    fn reboot_notes_have_the_same_outlook_as_text() {
+        let exported = || RebootNote::Exported(Export::default());
+        for (notes, expected) in [
+            (vec![], None),
+            (vec![exported()], Some(Outlook::RebootKeepsData)),
+            (
+                vec![exported(), RebootNote::ReplicatedWrites],
+                Some(Outlook::RebootMayLoseData),
+            ),
+        ] {
+            let texts: Vec<String> = notes.iter().map(ToString::to_string).collect();
+            assert_eq!(outlook(None, &texts), expected);
+            assert_eq!(notes.iter().map(RebootNote::outlook).max(), expected);
+        }
+    }
+}
