@@ -73,7 +73,7 @@ impl Session<'_> {
                     .await?
                     .note(unmeasured.into_iter().map(Note::Unmeasured));
             }
-            protector.control().hold().map_err(Unknown::failed)?;
+            protector.control().hold()?;
             let is_held = |control: &Control| control.is_holding(settings.refuses_clients);
             protector
                 .await_listener(&settings, START_TIMEOUT, is_held)
@@ -88,7 +88,7 @@ impl Session<'_> {
         let protector = self.protector;
         let mut gaps = Vec::new();
         if let Some(WriteHold { listener, row_gaps }) = &self.state.hold {
-            protector.control().release().map_err(Unknown::failed)?;
+            protector.control().release()?;
             protector
                 .await_listener(listener, REPLAY_TIMEOUT, Control::is_finished)
                 .await?;

@@ -1,0 +1,129 @@
+//! Collects the possible losses of replicated writes. `data::replication` in the core decides what
+//! counts as one. Nothing here touches the database or the stored writes.
+//!
+//! | Event | Effect on the record |
+//! |---|---|
+//! | A sample shows that nothing received the peers' writes | A note and its loss are added |
+//! | The daemon was paused while no listener ran | The same |
+//! | The listener has finished a replay | The notes and losses of its report are added |
+//! | New notes only describe an outage, and no node replicates | They are withdrawn |
+//! | A loss has reached the ledger | It is removed |
+
+use aegis_updates_core::data::replication::{Note, Receivers, Report, Sample};
+use aegis_updates_core::data::status::LostData;
+use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_core::host_machine::HealthProbe;
+
+use super::record::Standby;
+use crate::helper::listener::Settings;
+use crate::process::tcp::{self, StateFlags};
+use crate::protection::Protector;
+use crate::storage::files::run_blocking;
+use crate::system::boot_clock;
+
+const NOTES_MAX: usize = 16;
+
+impl Protector {
+    /// Keeps, for the next sample, how long the database has left a probe unanswered.
+    pub fn note_probe(&self, probe: &HealthProbe) {
+        let unanswered_ms = (!probe.has_response).then_some(probe.waited_ms);
+        self.memory.unanswered_ms.send_replace(unanswered_ms);
+    }
+
+    /// Notes that this daemon did not run for a while during a plan. A listener reports its own pause.
+    pub async fn note_pause(&self) -> Result<(), Unknown> {
+        let is_listening = self.control().is_running();
+        let mut standby = self.standby().await?;
+        if standby.listener_with_peers().is_some() && !is_listening {
+            standby.note_unless_unreplicated(vec![Note::Paused]).await;
+        }
+        Ok(())
+    }
+
+    /// Forgets the losses that have reached the ledger.
+    pub async fn confirm_losses_reported(&self, losses: &[LostData]) -> Result<(), Unknown> {
+        let mut standby = self.standby().await?;
+        standby.unreported.retain(|loss| !losses.contains(loss));
+        standby.save().await
+    }
+}
+
+impl Standby<'_> {
+    /// Returns the listener's settings, if the node is watched and peers replicate to it.
+    fn listener_with_peers(&self) -> Option<&Settings> {
+        let listener = &self.watched.as_ref()?.listener;
+        (!listener.peers.is_empty()).then_some(listener)
+    }
+
+    /// Takes a sample of a node that peers replicate to.
+    pub async fn observe(&mut self) {
+        let Some(listener) = self.listener_with_peers() else {
+            return;
+        };
+        let Ok(sockets) = run_blocking(|| tcp::sockets(StateFlags::LISTEN)).await else {
+            return;
+        };
+        let sockets = sockets
+            .iter()
+            .filter(|it| it.is_at(listener.bind, listener.database.port()));
+        let control = self.protector.control();
+        let sample = Sample {
+            at_ms: boot_clock::now_ms(),
+            receivers: Receivers {
+                database: sockets.map(tcp::Socket::inode).min(),
+                listener: control.listener_id(),
+            },
+            is_diverted: control.is_intercepting_writes(),
+            unanswered_ms: *self.protector.memory.unanswered_ms.borrow(),
+        };
+        let note = self.watch.observe(sample);
+        self.note_unless_unreplicated(Vec::from_iter(note)).await;
+    }
+
+    /// Records `notes`, unless they only describe an outage and no node replicates its writes.
+    async fn note_unless_unreplicated(&mut self, notes: Vec<Note>) {
+        let is_outage = |it: &Note| matches!(it, Note::Down | Note::Hung { .. } | Note::Paused);
+        let may_withdraw = !notes.is_empty() && notes.iter().all(is_outage);
+        let (note_count, loss_count) = (self.notes.len(), self.unreported.len());
+        // They are recorded first, so that they remain if the caller is cancelled.
+        self.note(notes);
+        if may_withdraw && self.protector.is_unreplicated().await {
+            tracing::info!("no node replicates its writes, so none is missing");
+            self.notes.truncate(note_count);
+            self.unreported.truncate(loss_count);
+        }
+    }
+
+    /// Records each note and its loss. A loss without a count is recorded only once.
+    pub fn note(&mut self, notes: impl IntoIterator<Item = Note>) {
+        for note in notes {
+            tracing::info!("{note}");
+            if self.notes.len() < NOTES_MAX {
+                self.notes.push(note.to_string());
+            }
+            let loss = note.loss(self.accepts_loss);
+            let loss = loss.filter(|it| it.records.is_some() || !self.unreported.contains(it));
+            self.unreported.extend(loss);
+        }
+    }
+
+    /// Moves the report of a finished replay into the record.
+    pub async fn collect_report(&mut self) -> Result<(), Unknown> {
+        let control = self.protector.control();
+        let report = control.report()?;
+        if report == Report::default() {
+            return Ok(());
+        }
+        let notes = report.notes(&control.skipped_directory().to_string_lossy());
+        self.note_unless_unreplicated(notes).await;
+        // On a full disk, the losses are still reported from memory.
+        if !self.unreported.is_empty() {
+            let _ = self.save().await;
+        }
+        // The listener may have added to the report meanwhile.
+        if control.report() == Ok(report) {
+            control.clear_report()?;
+        }
+        Ok(())
+    }
+}

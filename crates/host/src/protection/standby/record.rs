@@ -1,0 +1,156 @@
+//! Loads, locks and saves the standby's record. It writes only `standby.json`.
+//!
+//! | The file | The loaded record |
+//! |---|---|
+//! | Is readable | Its content |
+//! | Is missing | Empty |
+//! | Is damaged | Empty, with a possible loss if peers replicate to the node |
+//!
+//! The record has its own file and lock, because a rehearsal can keep the `Session` for minutes. A
+//! caller that needs both takes the session first.
+
+use std::ops::{Deref, DerefMut};
+use std::path::PathBuf;
+
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::data::replication::{Note, Watch};
+use aegis_updates_core::data::status::LostData;
+use aegis_updates_core::data::unknown::Unknown;
+use serde::{Deserialize, Serialize};
+use tokio::sync::MutexGuard;
+use tokio::time::Instant;
+
+use crate::protection::Protector;
+use crate::protection::state::{State, WriteHold};
+use crate::storage::files::{self, io_failure, run_blocking};
+use crate::storage::json_file;
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Record {
+    /// Set while the node is watched.
+    pub(super) watched: Option<WriteHold>,
+    /// A listener has run, so one that is missing is started again.
+    pub(super) can_listen: bool,
+    /// The last plan that stopped the database.
+    pub restarted_by: Option<PlanId>,
+    /// The plan has consent to lose replicated writes.
+    pub(super) accepts_loss: bool,
+    pub(super) watch: Watch,
+    /// The findings for the node's next `Replay`.
+    pub notes: Vec<String>,
+    /// The possible losses that have not reached the ledger.
+    pub unreported: Vec<LostData>,
+}
+
+/// The record in memory, which stays usable on a full disk.
+#[derive(Default)]
+pub struct Cache {
+    record: Record,
+    /// The file's content. `None` until it has been read.
+    stored: Option<serde_json::Value>,
+    /// The last plan for which this daemon has checked whether peers replicate to the node.
+    pub(super) checked_plan: Option<PlanId>,
+    /// When a missing listener was last started again.
+    pub(super) restarted_at: Option<Instant>,
+    /// The last pass found that the plan had ended, and that every stored write was delivered.
+    pub(super) was_over: bool,
+}
+
+/// Exclusive access to the record. Dropping it publishes the unreported losses, but does not save.
+pub struct Standby<'a> {
+    pub(super) protector: &'a Protector,
+    pub(super) cache: MutexGuard<'a, Cache>,
+}
+
+impl Protector {
+    fn standby_path(&self) -> PathBuf {
+        self.helper.directory.join("standby.json")
+    }
+
+    /// Locks the record, and loads it on first use.
+    pub(in crate::protection) async fn standby(&self) -> Result<Standby<'_>, Unknown> {
+        let mut cache = self.memory.standby.lock().await;
+        if cache.stored.is_none() {
+            self.helper.clean_up().await?;
+            *cache = self.load_standby().await?;
+        }
+        if let Some(plan) = self.link.active_plan()
+            && cache.record.watched.is_some()
+        {
+            cache.record.accepts_loss = plan.accepts_loss;
+        }
+        Ok(Standby {
+            protector: self,
+            cache,
+        })
+    }
+
+    async fn load_standby(&self) -> Result<Cache, Unknown> {
+        let path = self.standby_path();
+        let read = run_blocking(move || json_file::read::<Record>(&path)).await;
+        let state = State::load(&self.helper).await?;
+        // A damaged record must not keep the node from returning to rotation.
+        let read =
+            read.inspect_err(|error| tracing::warn!(%error, "ignoring the standby's record"));
+        let may_have_held_loss = read.is_err() && state.replicates;
+        let mut record = read.ok().flatten().unwrap_or_default();
+        let stored = Some(serde_json::json!(record));
+        if may_have_held_loss {
+            record.unreported.extend(Note::Interrupted.loss(false));
+        }
+        // An earlier release keeps no record for its listener.
+        if state.hold.is_some() {
+            (record.watched, record.can_listen) = (state.hold, true);
+        }
+        Ok(Cache {
+            record,
+            stored,
+            ..Cache::default()
+        })
+    }
+}
+
+impl Standby<'_> {
+    /// Ends the watch, and keeps only the unreported losses.
+    pub(super) fn end_watch(&mut self) {
+        let ended = std::mem::take(&mut self.cache.record);
+        self.unreported = ended.unreported;
+    }
+
+    /// Writes the record if it has changed. An empty record has no file.
+    pub async fn save(&mut self) -> Result<(), Unknown> {
+        let content = Some(serde_json::json!(self.cache.record));
+        if content != self.cache.stored {
+            let (path, record) = (self.protector.standby_path(), self.cache.record.clone());
+            let saved = run_blocking(move || match record == Record::default() {
+                true => files::remove_durably(&path),
+                false => json_file::write(&path, &record),
+            });
+            saved.await.map_err(io_failure)?;
+            self.cache.stored = content;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Standby<'_> {
+    fn drop(&mut self) {
+        let published = &self.protector.memory.pending_losses;
+        published.send_replace(self.unreported.clone());
+    }
+}
+
+impl Deref for Standby<'_> {
+    type Target = Record;
+
+    fn deref(&self) -> &Record {
+        &self.cache.record
+    }
+}
+
+impl DerefMut for Standby<'_> {
+    fn deref_mut(&mut self) -> &mut Record {
+        &mut self.cache.record
+    }
+}
