@@ -55,9 +55,7 @@ impl DataDir {
     /// The directory itself is opened with this process's rights, because systemd keeps that of a
     /// `DynamicUser=` service below one that only root may enter.
     pub fn open(path: &Path, owner: Option<Owner>) -> Result<Self, Error> {
-        let flags = OFlags::DIRECTORY.bits().cast_signed();
-        let opened = OpenOptions::new().read(true).custom_flags(flags).open(path);
-        let handle = opened.map_err(io_context("open", path))?;
+        let handle = open_directory(path).map_err(io_context("open", path))?;
         let owner = owner.or_else(|| {
             let parts = path.ancestors().map(fs::symlink_metadata);
             let parts = parts.chain([handle.metadata()]).flatten();

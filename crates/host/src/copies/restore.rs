@@ -26,11 +26,13 @@ pub struct SavedFiles {
     pub links: Option<Links>,
 }
 
+/// Selects the paths to restore.
+type Selector<'a> = &'a dyn Fn(&Path) -> bool;
+
 struct Walk<'a> {
     live: &'a DataDir,
     saved: &'a SavedFiles,
-    /// Selects the paths to restore.
-    restores: &'a dyn Fn(&Path) -> bool,
+    restores: Selector<'a>,
     differences: Vec<PathBuf>,
     /// The devices that were written to, each with a handle for syncing it.
     written: Vec<(u64, File)>,
@@ -43,20 +45,12 @@ impl DataDir {
     }
 
     /// Makes the paths that `restores` selects equal to those in the copy, durably.
-    pub fn restore(
-        &self,
-        saved: &SavedFiles,
-        restores: &dyn Fn(&Path) -> bool,
-    ) -> Result<(), Error> {
+    pub fn restore(&self, saved: &SavedFiles, restores: Selector<'_>) -> Result<(), Error> {
         self.walk(saved, restores)?;
         rustix::fs::syncfs(self.handle()).map_err(errno_context("sync", self.path()))
     }
 
-    fn walk(
-        &self,
-        saved: &SavedFiles,
-        restores: &dyn Fn(&Path) -> bool,
-    ) -> Result<Vec<PathBuf>, Error> {
+    fn walk(&self, saved: &SavedFiles, restores: Selector<'_>) -> Result<Vec<PathBuf>, Error> {
         let mut walk = Walk {
             live: self,
             saved,

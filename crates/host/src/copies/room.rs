@@ -10,7 +10,6 @@ use aegis_updates_core::data::unknown::Unknown;
 
 use super::{DataDir, Store};
 use crate::binary::free_space;
-use crate::storage::files::io_failure;
 
 /// Left free for the live database's own writes.
 const RESERVE_BYTES: u64 = 64 << 20;
@@ -28,7 +27,7 @@ pub(crate) fn reserve_scratch(
     is_serving: bool,
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<File, Unknown> {
-    let lock = store.open_parent().map_err(io_failure)?;
+    let lock = store.open_parent()?;
     let copies = if is_serving { AMPLE_COPIES } else { 1 };
     let fits = check_room(data, store, copies, 0).is_ok();
     if !fits || lock.try_lock_shared().is_err() && is_serving {
@@ -47,7 +46,7 @@ pub(crate) fn wait_for_room(
 ) -> Result<(), Unknown> {
     match check_room(data, store, copies, 0) {
         Err(Unknown::NoRoom { .. }) => {
-            let lock = store.open_parent().map_err(io_failure)?;
+            let lock = store.open_parent()?;
             wait_for(&lock, is_wanted);
             check_room(data, store, copies, 0)
         }
@@ -78,8 +77,8 @@ pub(crate) fn check_room(
     copies: u64,
     extra_bytes: u64,
 ) -> Result<(), Unknown> {
-    store.remove_scratch().map_err(io_failure)?;
-    let bytes = data.disk_usage().map_err(io_failure)?;
+    store.remove_scratch()?;
+    let bytes = data.disk_usage()?;
     let needed_bytes = bytes
         .saturating_mul(copies)
         .saturating_add(RESERVE_BYTES + extra_bytes);

@@ -149,12 +149,8 @@ impl Store {
         };
         let has_copy =
             |path: &&PathBuf| fs::read_dir(path).is_ok_and(|it| it.flatten().any(is_copy));
-        self.found
-            .exposed
-            .iter()
-            .find(has_copy)
-            .cloned()
-            .map(StoreNote::Exposed)
+        let store = self.found.exposed.iter().find(has_copy)?;
+        Some(StoreNote::Exposed(store.clone()))
     }
 
     /// Returns the restore of stored format 2 that `create` has to finish.
@@ -222,12 +218,11 @@ impl Store {
         }
         self.with_scratch(|scratch| {
             let copied = data.copy_to(scratch)?;
-            let problem = match copied.torn.first() {
-                Some(file) => Some(format!("{} is still being written", file.display())),
-                None => (!is_wanted()).then(|| "the copy was cancelled".to_owned()),
-            };
-            if let Some(problem) = problem {
-                return Err(io_context("copy", data.path())(io::Error::other(problem)));
+            let fail = |why: &str| Err(io_context("copy", data.path())(io::Error::other(why)));
+            if let Some(file) = copied.torn.first() {
+                return fail(&format!("{} is still being written", file.display()));
+            } else if !is_wanted() {
+                return fail("the copy was cancelled");
             }
             let manifest = Manifest {
                 kind,
@@ -346,13 +341,8 @@ impl Store {
 
 fn describe(id: CopyId, path: &Path) -> Result<CopyInfo, Error> {
     let metadata = fs::symlink_metadata(path).map_err(io_context("read", path))?;
-    let (kind, binary, bytes) = match json_file::read(&path.join(MANIFEST))? {
-        Some(Manifest {
-            kind,
-            binary,
-            bytes,
-            ..
-        }) => (kind, binary, bytes),
+    let (kind, binary, bytes) = match json_file::read::<Manifest>(&path.join(MANIFEST))? {
+        Some(manifest) => (manifest.kind, manifest.binary, manifest.bytes),
         // The names are `DIGEST`, `PLAN-DIGEST`, or a word for files that a rollback replaced.
         None => {
             let name = id.as_str();

@@ -14,7 +14,7 @@ use crate::adapter::Adapter;
 use crate::binary::install::copy::copy_contents;
 use crate::copies::room::{check_room, reserve_scratch};
 use crate::copies::{DataDir, EXPORT, Store};
-use crate::storage::files::{io_context, io_failure};
+use crate::storage::files::io_context;
 
 /// Exports from the live database. `is_wanted` tells whether the daemon is still waiting.
 pub async fn run(
@@ -27,7 +27,7 @@ pub async fn run(
     let store = location.store(&data)?;
     let _room = reserve_scratch(&data, &store, false, &is_wanted)?;
     let convert = async {
-        let scratch = store.empty_scratch().map_err(io_failure)?;
+        let scratch = store.empty_scratch()?;
         let reading = export(conversion, adapter, &data, &scratch).await?;
         if !is_wanted() {
             return Err(Unknown::failed("it was cancelled"));
@@ -35,7 +35,7 @@ pub async fn run(
         keep(conversion, &data, &store).map(|()| reading)
     };
     let result = convert.await;
-    store.remove_scratch().map_err(io_failure)?;
+    store.remove_scratch()?;
     result
 }
 
@@ -46,46 +46,33 @@ pub async fn export(
     data: &DataDir,
     scratch: &DataDir,
 ) -> Result<Reading, Unknown> {
-    let original = data
-        .inspect(Path::new(&conversion.model))
-        .map_err(io_failure)?;
+    let model = Path::new(&conversion.model);
+    let original = data.inspect(model)?;
     let mode = original.map_or(0o600, |it| it.permissions().mode() & 0o666);
     let directory = Path::new(EXPORT);
-    scratch
-        .run("create", directory, |path| fs::create_dir(path))
-        .map_err(io_failure)?;
+    scratch.run("create", directory, |path| fs::create_dir(path))?;
     let create = |name: &str| {
         let created = scratch.run("create", &directory.join(name), |path| {
             let file = File::create_new(path)?;
             file.set_permissions(Permissions::from_mode(mode))?;
             Ok(file)
         });
-        created.map_err(io_failure)
+        created.map_err(Unknown::from)
     };
     let reading = adapter.as_aegis()?.export_documents(create).await?;
     // The export replaces the directory, so it must include the files that the database skips.
-    let entries = data
-        .list(Path::new(&conversion.model))
-        .map_err(io_failure)?;
+    let entries = data.list(model)?;
     let listed = adapter.as_aegis()?.count_documents().await?;
     for entry in entries {
         let name = entry.file_name().unwrap_or_default().to_string_lossy();
-        let is_file = data
-            .inspect(&entry)
-            .map_err(io_failure)?
-            .is_some_and(|it| it.is_file());
-        let exported = scratch
-            .inspect(&directory.join(&*name))
-            .map_err(io_failure)?;
+        let is_file = data.inspect(&entry)?.is_some_and(|it| it.is_file());
+        let exported = scratch.inspect(&directory.join(&*name))?;
         let is_listed = name
             .strip_suffix(".json")
             .is_some_and(|it| listed.contains_key(it));
         if is_file && exported.is_none() && !is_listed {
-            let source = data.open_file(&entry).map_err(io_failure)?;
-            let copied = copy_contents(&source, &create(&name)?);
-            copied
-                .map_err(io_context("copy", &entry))
-                .map_err(io_failure)?;
+            let source = data.open_file(&entry)?;
+            copy_contents(&source, &create(&name)?).map_err(io_context("copy", &entry))?;
         }
     }
     Ok(reading)
@@ -95,5 +82,5 @@ pub async fn export(
 /// replaces and to restore this copy, which is larger than the compressed files.
 pub fn keep(conversion: &Conversion, data: &DataDir, store: &Store) -> Result<(), Unknown> {
     let saved = store.save_export(data, &conversion.copy, &conversion.model);
-    check_room(data, store, 1, saved.map_err(io_failure)?)
+    check_room(data, store, 1, saved?)
 }

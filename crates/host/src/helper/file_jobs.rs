@@ -1,4 +1,19 @@
 //! The helper process's jobs on the data directory and its copies.
+//!
+//! Only `Restore` discards live files, and only `Delete` discards a complete copy. The daemon decides
+//! on both, and stops the database before a restore. A restore fails before its first change if the
+//! copy is missing. It never changes the copy, so it can be repeated after a crash. It saves
+//! nothing itself: the core's `data::procedure` runs `Save` first, to keep the files that it replaces.
+//!
+//! For each path that differs from the copy, the first matching row applies:
+//!
+//! | Path | `Action` |
+//! |---|---|
+//! | Outside the selected models | `Keep` |
+//! | In the copy, unless a file would replace a live directory | `Rewrite` |
+//! | Any other, if the copy is of the whole directory | `Remove` |
+//! | A collection's file, if the copy is a converted model | `Remove` |
+//! | Any other, if the copy is a converted model | `Keep` |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -19,7 +34,7 @@ use crate::adapter::Adapter;
 use crate::copies::room::wait_for_room;
 use crate::copies::{DataDir, OwnFiles, Store};
 use crate::process::launch::{Launch, argument};
-use crate::storage::files::{self, io_failure};
+use crate::storage::files;
 use crate::system::session::Owner;
 
 /// In the helper's directory, the paths that restores have removed and no plan has reported yet.
@@ -40,14 +55,17 @@ pub struct Location {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum FileJob {
+    /// Lists the copies.
     List,
     /// Reads what the adapter needs to know about the live files.
     Survey,
     /// Lists the files that no model explains.
     OtherFiles(Files),
+    /// Fails unless this many copies fit on the disk.
     CheckRoom {
         copies: u64,
     },
+    /// Copies the live data. An existing copy with this ID is never overwritten.
     Save {
         id: CopyId,
         kind: CopyKind,
@@ -55,13 +73,16 @@ pub enum FileJob {
     },
     /// Lists the models whose live files differ from this copy.
     Changes(CopyId),
+    /// Makes live files equal to those in the copy.
     Restore {
         copy: CopyId,
+        /// Names of models, or `./ENTRY` for files that no model explains. `None` selects everything.
         models: Option<BTreeSet<String>>,
     },
     Delete(CopyId),
-    /// Like every change, it also moves the store out of the data directory.
+    /// Removes what an interrupted trial or copy left in the store.
     RemoveScratch,
+    /// Lists what an operator should know about the store.
     Notes,
 }
 
@@ -98,8 +119,9 @@ impl Location {
         }
     }
 
+    /// Opens the live data. This tool's own files are hidden, so no job copies or removes them.
     pub fn open(&self) -> Result<DataDir, Unknown> {
-        let data = DataDir::open(&self.path, self.owner.clone()).map_err(io_failure)?;
+        let data = DataDir::open(&self.path, self.owner.clone())?;
         Ok(data.without(self.own_files()))
     }
 
@@ -108,8 +130,10 @@ impl Location {
         OwnFiles::new(&self.path, binaries.chain(self.helper_dir.parent()))
     }
 
+    /// Opens the store of copies for changes. This moves it out of the data directory if possible, and
+    /// finishes a restore that a release with stored format 2 left incomplete.
     pub(super) fn store(&self, data: &DataDir) -> Result<Store, Unknown> {
-        Store::create(data, files::parent(&self.helper_dir)).map_err(io_failure)
+        Ok(Store::create(data, files::parent(&self.helper_dir))?)
     }
 
     /// Records a removal before it happens, because a repeated restore no longer finds the file. A
@@ -145,86 +169,125 @@ impl FileJob {
         }
         let data = location.open()?;
         let store = || location.store(&data);
-        let model_files = adapter.model_files();
-        let scope = Scope::of(adapter);
-        let result = match self {
-            Self::Survey => adapter.survey(&data).map(|survey| json!(survey)),
-            Self::OtherFiles(files) => {
-                let listing = match (&scope, files) {
-                    (None, _) => Ok(OtherFiles::new()),
-                    (Some(scope), Files::Live) => scope.list(&data, true),
-                    (Some(scope), Files::Copy(copy)) => {
-                        let store = store()?;
-                        store
-                            .files_of(copy)
-                            .and_then(|it| scope.list(&data.open_copy(&it.directory)?, false))
-                    }
-                };
-                listing.map(|files| json!(files))
-            }
+        Ok(match self {
             Self::List => {
-                let mut listed = Store::open(&location.path).map_err(io_failure)?;
+                let mut listed = Store::open(&location.path)?;
                 if listed.unfinished_restore().is_some() {
+                    // Opening the store for changes finishes that restore.
                     listed = store()?;
                 }
-                listed.list().map(|copies| json!(copies))
+                json!(listed.list()?)
             }
-            Self::Notes => store()?.notes().map(|notes| json!(notes)),
+            Self::Survey => json!(adapter.survey(&data)?),
+            Self::OtherFiles(files) => match (Scope::of(adapter), files) {
+                (None, _) => json!(OtherFiles::new()),
+                (Some(scope), Files::Live) => json!(scope.list(&data, true)?),
+                (Some(scope), Files::Copy(copy)) => {
+                    let store = store()?;
+                    let saved = data.open_copy(&store.files_of(copy)?.directory)?;
+                    json!(scope.list(&saved, false)?)
+                }
+            },
             Self::CheckRoom { copies } => {
-                return wait_for_room(&data, &store()?, *copies, &is_wanted).map(|()| Value::Null);
+                json!(wait_for_room(&data, &store()?, *copies, &is_wanted)?)
             }
             Self::Save { id, kind, binary } => {
                 let store = store()?;
+                // A repeated job finds its copy, and needs no more room.
                 if store.files_of(id).is_err() {
                     wait_for_room(&data, &store, 1, &is_wanted)?;
                 }
-                let saved = store.save(&data, id, (*kind, *binary), is_wanted);
-                saved.map(|()| Value::Null)
+                json!(store.save(&data, id, (*kind, *binary), is_wanted)?)
             }
             Self::Changes(copy) => {
-                let store = store()?;
-                let paths = store.files_of(copy).and_then(|it| data.differences(&it));
-                let model_of = |path: &PathBuf| model_of(&model_files, path);
-                paths.map(|paths| json!(paths.iter().map(model_of).collect::<BTreeSet<_>>()))
+                let (store, model_files) = (store()?, adapter.model_files());
+                let paths = data.differences(&store.files_of(copy)?)?;
+                let models = paths.iter().map(|path| model_of(&model_files, path));
+                json!(BTreeSet::from_iter(models))
             }
             Self::Restore { copy, models } => {
-                let is_selected = |path: &Path| {
-                    let models = models.as_ref();
-                    let entry = format!("{PATH_PREFIX}{}", entry_of(&path.to_string_lossy()));
-                    // A model may claim a part of the entry, and that part stays as it is.
-                    let is_unexplained = scope.as_ref().is_some_and(|it| it.contains(path));
-                    models.is_none_or(|models| {
-                        models.contains(model_of(&model_files, path))
-                            || is_unexplained && models.contains(&entry)
-                    })
-                };
-                let store = store()?;
-                let saved = store.files_of(copy).map_err(io_failure)?;
-                let restores = |path: &Path| {
-                    if !is_selected(path) {
-                        return false;
-                    }
-                    let kept = fs::symlink_metadata(saved.directory.join(path));
-                    let is_directory = || matches!(data.inspect(path), Ok(Some(it)) if it.is_dir());
-                    if kept.is_ok_and(|it| it.is_dir() || !is_directory()) {
-                        return true;
-                    }
-                    // A conversion replaces only the files of collections.
-                    let removes = !copy.is_converted()
-                        || path.components().count() == 2
-                            && path.extension().is_some_and(|it| it == "json")
-                            && !is_directory();
-                    if removes {
-                        location.note_removal(path);
-                    }
-                    removes
-                };
-                data.restore(&saved, &restores).map(|()| Value::Null)
+                let is_selected = selector(adapter, models.as_ref());
+                json!(restore(location, &data, copy, is_selected)?)
             }
-            Self::Delete(copy) => store()?.delete(copy).map(|()| Value::Null),
-            Self::RemoveScratch => store()?.remove_scratch().map(|()| Value::Null),
+            Self::Delete(copy) => json!(store()?.delete(copy)?),
+            Self::RemoveScratch => json!(store()?.remove_scratch()?),
+            Self::Notes => json!(store()?.notes()?),
+        })
+    }
+}
+
+/// Returns a test for whether a path belongs to the `models` of a `FileJob::Restore`.
+fn selector(adapter: &Adapter, models: Option<&BTreeSet<String>>) -> impl Fn(&Path) -> bool {
+    let (model_files, scope) = (adapter.model_files(), Scope::of(adapter));
+    move |path: &Path| {
+        let Some(models) = models else { return true };
+        let entry = format!("{PATH_PREFIX}{}", entry_of(&path.to_string_lossy()));
+        // A model may claim a part of the entry, and that part stays as it is.
+        let is_unexplained = scope.as_ref().is_some_and(|it| it.contains(path));
+        models.contains(model_of(&model_files, path)) || (is_unexplained && models.contains(&entry))
+    }
+}
+
+/// Applies the table at the top of this file to each path that differs from the copy.
+fn restore(
+    location: &Location,
+    data: &DataDir,
+    copy: &CopyId,
+    is_selected: impl Fn(&Path) -> bool,
+) -> Result<(), Unknown> {
+    // `saved` is reached through the store's handle, which must stay open.
+    let store = location.store(data)?;
+    let saved = store.files_of(copy)?;
+    let may_change = |path: &Path| {
+        if !is_selected(path) {
+            return false;
+        }
+        let in_copy = match fs::symlink_metadata(saved.directory.join(path)) {
+            Ok(metadata) if metadata.is_dir() => InCopy::Directory,
+            Ok(_) => InCopy::File,
+            Err(_) => InCopy::Missing,
         };
-        result.map_err(io_failure)
+        let is_live_dir = || matches!(data.inspect(path), Ok(Some(it)) if it.is_dir());
+        let action = action(copy, path, in_copy, is_live_dir);
+        if action == Action::Remove {
+            location.note_removal(path);
+        }
+        action != Action::Keep
+    };
+    Ok(data.restore(&saved, &may_change)?)
+}
+
+/// What a copy has at a path.
+enum InCopy {
+    Directory,
+    /// A file or a link.
+    File,
+    /// An unreadable copy does not lead to a removal: `DataDir::restore` lists and reads the copy's
+    /// entries itself, and fails if it cannot.
+    Missing,
+}
+
+/// What a restore does with a live path that differs from the copy.
+#[derive(Debug, PartialEq, Eq)]
+enum Action {
+    Keep,
+    /// Writes the copy's version.
+    Rewrite,
+    /// Removes what the copy has no version of, and notes the path for the operator.
+    Remove,
+}
+
+/// Chooses the action for a selected path. A converted copy is an export of collections, each in
+/// `MODEL/NAME.json`, so the absence of anything else from it is no reason to remove that.
+fn action(copy: &CopyId, path: &Path, in_copy: InCopy, is_live_dir: impl Fn() -> bool) -> Action {
+    let is_json = path.extension().is_some_and(|it| it == "json");
+    let names_collection = is_json && path.components().count() == 2;
+    match in_copy {
+        InCopy::Directory => Action::Rewrite,
+        InCopy::File if !is_live_dir() => Action::Rewrite,
+        _ if !copy.is_converted() => Action::Remove,
+        _ if names_collection && !is_live_dir() => Action::Remove,
+        _ => Action::Keep,
     }
 }
 
@@ -233,4 +296,31 @@ pub(crate) fn model_of<'a>(model_files: &'a BTreeMap<String, Vec<String>>, path:
     let mut models = model_files.iter();
     let model = models.find(|(_, files)| files.iter().any(|file| path.starts_with(file)));
     model.map_or(OTHER_FILES, |(model, _)| model)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Action::{Keep, Remove, Rewrite};
+    use super::*;
+
+    #[test]
+    fn restore_of_a_converted_copy_removes_only_collections() {
+        let whole: CopyId = "c-1".parse().unwrap();
+        let converted = CopyId::converted(1);
+        for (copy, path, in_copy, is_live_dir, expected) in [
+            (&whole, "docs", InCopy::Directory, false, Rewrite),
+            (&whole, "docs/a.json", InCopy::File, false, Rewrite),
+            (&whole, "docs/a.json", InCopy::File, true, Remove),
+            (&whole, "docs/a.txt", InCopy::Missing, false, Remove),
+            (&converted, "docs/a.json", InCopy::File, false, Rewrite),
+            (&converted, "docs/a.json", InCopy::File, true, Keep),
+            (&converted, "docs/a.json", InCopy::Missing, false, Remove),
+            (&converted, "docs/a.json", InCopy::Missing, true, Keep),
+            (&converted, "docs/a.txt", InCopy::Missing, false, Keep),
+            (&converted, "docs/old/a.json", InCopy::Missing, false, Keep),
+        ] {
+            let actual = action(copy, Path::new(path), in_copy, || is_live_dir);
+            assert_eq!(actual, expected, "{copy} {path} {is_live_dir}");
+        }
+    }
 }

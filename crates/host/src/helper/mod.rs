@@ -2,16 +2,24 @@
 //! daemon's sandbox. A `Job` is its only input, and it imports nothing from the daemon's side
 //! (`protection`, `executor`, `agent`).
 //!
-//! It receives its job in a file and writes the result next to it. Deleting the job file cancels a
-//! trial, and discards a copy that is being made.
+//! The daemon writes a job file, and the helper writes the result next to it. The helper never
+//! chooses a job itself.
 //!
-//! | Module | Work |
-//! |---|---|
-//! | `trial`, `sandbox` | Runs binaries on a copy of the data, in private namespaces |
-//! | `file_jobs` | Copies, restores and compares files |
-//! | `other_files` | Measures the files that no model explains |
-//! | `conversion` | Exports documents for the previous binary |
-//! | `listener` | Refuses clients and stores replicated writes |
+//! | Job | Module | Effect on live data | Locks the copies |
+//! |---|---|---|---|
+//! | `Files` | `file_jobs`, `other_files` | A restore replaces files. Other jobs read them | If `needs_lock` |
+//! | `Trial` | `trial`, `sandbox` | Reads it. The binaries see only a copy | Yes |
+//! | `Convert` | `conversion` | Reads it, and exports into a new copy | Yes |
+//! | `Listen` | `listener` | Delivers the peers' writes to the database | No |
+//! | All others | | None. They inspect the host, or change a service or a binary | No |
+//!
+//! A helper can outlive its daemon, and the next daemon may start the database. Two rules guard
+//! against such a leftover helper:
+//!
+//! - Jobs on the copies run one at a time (`lock_copies`).
+//! - A job is cancelled once its file is deleted or its daemon has exited (`is_wanted`). A file job
+//!   then does not start, a trial stops, and an unfinished copy is discarded. A restore that has
+//!   started runs to its end under the lock.
 
 mod conversion;
 pub(crate) mod file_jobs;
@@ -30,6 +38,7 @@ use std::path::{Path, PathBuf};
 use aegis_updates_core::base::format::Versioned;
 use aegis_updates_core::data::facts::Conversion;
 use aegis_updates_core::data::unknown::Unknown;
+use anyhow::{Context, Result};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -41,7 +50,7 @@ use crate::installation::install::Install;
 use crate::process::pm2::{App, ecosystem};
 use crate::process::{ProcessIdentity, ServiceChange};
 use crate::shared_binary::replace::Replacement;
-use crate::storage::files::{describe, io_context};
+use crate::storage::files::{errno_context, io_context};
 use crate::storage::{files, json_file};
 
 /// The work of one helper process.
@@ -53,6 +62,7 @@ pub enum Job {
     ProbeListener,
     /// Runs binaries on a copy of the data, in a sandbox.
     Trial(Box<TrialJob>),
+    /// Lists, copies, compares or restores files.
     Files(Location, FileJob),
     /// Exports a model from the live database into a copy.
     Convert {
@@ -62,10 +72,15 @@ pub enum Job {
     },
     /// Refuses clients, stores the writes that peers replicate meanwhile, and replays them.
     Listen(listener::Settings),
+    /// Checks that `ChangeService` is possible.
     CheckService(ServiceChange),
+    /// Edits the process manager's configuration of the database.
     ChangeService(ServiceChange),
+    /// Replaces a binary that several nodes share.
     ReplaceShared(Replacement),
+    /// Evaluates a PM2 ecosystem file.
     EvaluateEcosystem(App, PathBuf),
+    /// Checks that a new data directory is empty and writable.
     InspectNewDirectory(Location),
 }
 
@@ -89,72 +104,64 @@ pub(crate) fn write(path: &Path, content: impl Serialize) -> Result<(), files::E
 }
 
 /// Whether the daemon that wrote this job file is still waiting for the result.
-fn is_wanted(job: &Path) -> bool {
-    let name = job.file_name().unwrap_or_default().to_string_lossy();
+fn is_wanted(job_file: &Path) -> bool {
+    job_file.exists() && owner_of(job_file).is_some_and(ProcessIdentity::is_running)
+}
+
+/// Returns the daemon that wrote a job file, whose name starts with `job-PID-START_TICKS-`.
+fn owner_of(job_file: &Path) -> Option<ProcessIdentity> {
+    let name = job_file.file_name()?.to_string_lossy();
     let mut numbers = name.split('-').skip(1);
-    let mut daemon = || {
-        let pid = numbers.next()?.parse().ok()?;
-        let start_ticks = numbers.next()?.parse().ok()?;
-        Some(ProcessIdentity { pid, start_ticks })
-    };
-    job.exists() && daemon().is_some_and(ProcessIdentity::is_running)
+    let pid = numbers.next()?.parse().ok()?;
+    let start_ticks = numbers.next()?.parse().ok()?;
+    Some(ProcessIdentity { pid, start_ticks })
 }
 
 /// Returns the prefix of this daemon process's job file names.
 pub(crate) fn owner_prefix() -> String {
     let pid = std::process::id();
-    format!(
-        "job-{pid}-{}-",
-        ProcessIdentity::from_pid(pid).map_or(0, |identity| identity.start_ticks)
-    )
+    let start_ticks = ProcessIdentity::from_pid(pid).map_or(0, |identity| identity.start_ticks);
+    format!("job-{pid}-{start_ticks}-")
 }
 
 /// Reads a job file. A missing file means that the job was cancelled.
-pub fn read(path: &Path) -> Result<Job, String> {
-    let document = json_file::read::<JobDocument<Job>>(path).map_err(describe)?;
-    document
-        .map(|job| job.content)
-        .ok_or_else(|| "the job was cancelled".to_owned())
+pub fn read(path: &Path) -> Result<Job> {
+    let document = json_file::read::<JobDocument<Job>>(path)?;
+    Ok(document.context("the job was cancelled")?.content)
 }
 
-/// Runs `job` in the helper process. `path` is its job file. `isolated` is set for the part of a
-/// trial that runs inside the namespaces.
+/// Runs `job`, and writes its `Result<_, Unknown>` next to the job file at `path`. A job's failure is
+/// part of that result, so an error here means that there is no result.
+///
+/// A trial runs this program a second time inside its namespaces, with `isolated` set.
 pub async fn execute(
     job: Job,
     path: &Path,
     adapter: &Adapter,
     install: &Install,
     isolated: bool,
-) -> Result<(), String> {
-    fn to_json(result: impl Serialize) -> Value {
-        serde_json::to_value(result).unwrap_or_default()
-    }
-    fn outcome(result: Result<(), impl ToString>) -> Value {
-        to_json(result.map_err(|error| Unknown::failed(error.to_string())))
-    }
+) -> Result<()> {
     let (directory, probe) = (files::parent(path), adapter.probe_arguments());
+    let still_wanted = || is_wanted(path);
     let result = match job {
+        // These two write no result file. They report through stdout and `listener::Control`.
         Job::Trial(trial) if isolated => {
             return trial::run_isolated(&trial, adapter, install).await;
         }
         Job::Listen(settings) => {
-            files::remove_durably(path).map_err(describe)?;
+            files::remove_durably(path)?;
             return listener::run(settings, directory).await;
         }
-        Job::CheckService(change) => outcome(change.check(install, probe).await),
-        Job::ChangeService(change) => outcome(change.apply(install, probe).await),
-        Job::ReplaceShared(replacement) => outcome(replacement.apply()),
-        Job::EvaluateEcosystem(app, file) => {
-            to_json(Ok::<_, Unknown>(ecosystem::evaluate(&app, &file).await))
-        }
-        Job::InspectNewDirectory(location) => {
-            to_json(Ok::<_, Unknown>(new_directory::inspect(&location)))
-        }
-        Job::ProbeSandbox => to_json(sandbox::probe().await),
-        Job::ProbeListener => to_json(listener::probe().await.map_err(Unknown::unavailable)),
+        Job::CheckService(change) => encode_status(change.check(install, probe).await),
+        Job::ChangeService(change) => encode_status(change.apply(install, probe).await),
+        Job::ReplaceShared(replacement) => encode_status(replacement.apply()),
+        Job::EvaluateEcosystem(app, file) => encode(Ok(ecosystem::evaluate(&app, &file).await)),
+        Job::InspectNewDirectory(location) => encode(Ok(new_directory::inspect(&location))),
+        Job::ProbeSandbox => encode(sandbox::probe().await),
+        Job::ProbeListener => encode(listener::probe().await),
         Job::Trial(trial) => {
             let _lock = lock_copies(directory)?;
-            to_json(trial::run(&trial, adapter, || is_wanted(path)).await)
+            encode(trial::run(&trial, adapter, still_wanted).await)
         }
         Job::Convert {
             location,
@@ -165,37 +172,63 @@ pub async fn execute(
                 crate::system::background::lower_priority();
             }
             let _lock = lock_copies(directory)?;
-            to_json(conversion::run(&location, &job, adapter, || is_wanted(path)).await)
+            encode(conversion::run(&location, &job, adapter, still_wanted).await)
         }
         Job::Files(location, job) => {
-            let _lock = job
-                .needs_lock()
-                .then(|| lock_copies(directory))
-                .transpose()?;
+            let lock = job.needs_lock().then(|| lock_copies(directory));
+            let _lock = lock.transpose()?;
             // A later daemon may have started the database while this job waited for the lock.
-            if !is_wanted(path) {
+            if !still_wanted() {
                 return Ok(());
             }
-            to_json(job.run(&location, adapter, || is_wanted(path)))
+            encode(job.run(&location, adapter, still_wanted))
         }
     };
     // If the job file is gone, the daemon is no longer waiting for the result.
     if path.exists() {
-        write(&path.with_extension("result"), result).map_err(describe)
-    } else {
-        Ok(())
+        write(&path.with_extension("result"), result)?;
     }
+    Ok(())
+}
+
+/// Encodes a job's result. If that fails it returns `null`, which is not a valid result.
+fn encode(result: Result<impl Serialize, Unknown>) -> Value {
+    serde_json::to_value(result).unwrap_or_default()
+}
+
+/// Encodes the result of a job that only succeeds or fails.
+fn encode_status(result: Result<(), impl std::fmt::Display>) -> Value {
+    encode(result.map_err(|error| Unknown::failed(format!("{error:#}"))))
 }
 
 /// Takes the lock on the data copies. A helper can outlive its daemon, so a later helper must wait
 /// for it.
-fn lock_copies(directory: &Path) -> Result<File, String> {
+fn lock_copies(directory: &Path) -> Result<File> {
     let path = directory.join("copies.lock");
-    let file = File::create(&path)
-        .map_err(io_context("create", &path))
-        .map_err(describe)?;
-    flock(&file, FlockOperation::LockExclusive)
-        .map_err(files::errno_context("lock", &path))
-        .map_err(describe)?;
+    let file = File::create(&path).map_err(io_context("create", &path))?;
+    flock(&file, FlockOperation::LockExclusive).map_err(errno_context("lock", &path))?;
     Ok(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn job_is_wanted_only_while_its_file_and_its_daemon_exist() {
+        let directory = tempfile::tempdir().unwrap();
+        let earlier_daemon = format!("job-{}-1-", std::process::id());
+        for (case, prefix, exists, expected) in [
+            ("waiting", owner_prefix(), true, true),
+            ("cancelled", owner_prefix(), false, false),
+            ("reused PID", earlier_daemon, true, false),
+            ("no owner", "job-".to_owned(), true, false),
+        ] {
+            let path = directory.path().join(prefix + case);
+            if exists {
+                write(&path, Job::ProbeSandbox).unwrap();
+            }
+            assert_eq!(is_wanted(&path), expected, "{case}");
+        }
+    }
 }

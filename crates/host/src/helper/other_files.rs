@@ -7,7 +7,7 @@ use std::io::{self, Read};
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use aegis_updates_core::data::other_files::{Content, OtherFile, OtherFiles};
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
@@ -73,36 +73,36 @@ impl Scope {
             if !is_wanted || !follows_links && data.run("read", &path, |it| Ok(it.is_symlink()))? {
                 continue;
             }
-            match visit(data, &path, &mut pending) {
+            let mut visit = || -> Result<(), Error> {
+                match data.inspect(&path)? {
+                    Some(metadata) if metadata.is_dir() => {
+                        check_depth(&path).map_err(io_context("list", &path))?;
+                        pending.extend(data.list(&path)?);
+                    }
+                    Some(metadata) => {
+                        let file = describe(data, &path, &metadata)?;
+                        files.insert(path.to_string_lossy().into_owned(), file);
+                    }
+                    None => {}
+                }
+                Ok(())
+            };
+            match visit() {
                 // The running database has deleted it meanwhile.
                 Err(error) if error.is_not_found() => {}
-                file => files.extend(file?.map(|file| (path.to_string_lossy().into_owned(), file))),
+                result => result?,
             }
         }
         Ok(files)
     }
 }
 
-/// Describes a file, or adds a directory's entries to `pending`.
-fn visit(
-    data: &DataDir,
-    path: &Path,
-    pending: &mut Vec<PathBuf>,
-) -> Result<Option<OtherFile>, Error> {
-    let Some(metadata) = data.inspect(path)? else {
-        return Ok(None);
-    };
-    if metadata.is_dir() {
-        check_depth(path).map_err(io_context("list", path))?;
-        pending.extend(data.list(path)?);
-        return Ok(None);
-    }
-    Ok(Some(OtherFile {
-        content: measure(data.open_file(path)?, &metadata).map_err(io_context("read", path))?,
-        is_common: data.is_foreign(&metadata)
-            || COMMON_FILES.iter().any(|it| path == Path::new(it)),
+fn describe(data: &DataDir, path: &Path, metadata: &fs::Metadata) -> Result<OtherFile, Error> {
+    Ok(OtherFile {
+        content: measure(data.open_file(path)?, metadata).map_err(io_context("read", path))?,
+        is_common: data.is_foreign(metadata) || COMMON_FILES.iter().any(|it| path == Path::new(it)),
         was_opened: None,
-    }))
+    })
 }
 
 fn measure(file: File, metadata: &fs::Metadata) -> io::Result<Content> {
@@ -150,7 +150,7 @@ impl Watch {
     }
 
     /// Returns the files that no process has touched, or `None` if events were dropped.
-    pub fn untouched(self) -> Option<BTreeSet<String>> {
+    pub fn untouched(mut self) -> Option<BTreeSet<String>> {
         let (mut buffer, mut touched) = ([MaybeUninit::uninit(); 4096], BTreeSet::new());
         let mut events = inotify::Reader::new(&self.inotify, &mut buffer);
         loop {
@@ -162,13 +162,8 @@ impl Watch {
                 _ => return None,
             };
         }
-        let files = self.descriptors.into_iter();
-        Some(
-            files
-                .filter(|(_, it)| !touched.contains(it))
-                .map(|(name, _)| name)
-                .collect(),
-        )
+        self.descriptors.retain(|_, it| !touched.contains(it));
+        Some(self.descriptors.into_keys().collect())
     }
 }
 

@@ -13,10 +13,9 @@ use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
-use super::tools::{run_tool, tool_command};
+use super::tools::{run_ip, run_tool, tool_command};
 use crate::copies::{SCRATCH, Store};
 use crate::process::proc;
-use crate::storage::files::io_failure;
 use crate::storage::files::{self, io_context};
 use crate::system::session::{Owner, as_user};
 
@@ -86,8 +85,7 @@ impl Confinement {
 /// Checks that this host allows the namespaces and mounts that a trial needs.
 pub async fn probe() -> Result<(), Unknown> {
     let script = "ip link set lo up && mount -t tmpfs tmpfs /dev/shm";
-    let probed = run_tool(unshare().args(["sh", "-c", script])).await;
-    probed.map_err(Unknown::unavailable)
+    run_tool(unshare().args(["sh", "-c", script])).await
 }
 
 /// Builds the `unshare` command that creates the private namespaces.
@@ -113,12 +111,11 @@ pub async fn isolate(
     owner: Option<&Owner>,
     confinement: &Confinement,
 ) -> Result<(), Unknown> {
-    run(tool_command("ip").args(["link", "set", "lo", "up"])).await?;
+    run_ip("link set lo up").await?;
     // Makes every address local, so the database can bind the one in its arguments.
-    run(tool_command("ip").args(["route", "add", "local", "0.0.0.0/0", "dev", "lo"])).await?;
+    run_ip("route add local 0.0.0.0/0 dev lo").await?;
     // The rest is best effort: the host may lack IPv6, or /proc may be read-only.
-    let _ =
-        run(tool_command("ip").args(["-6", "route", "add", "local", "::/0", "dev", "lo"])).await;
+    let _ = run_ip("-6 route add local ::/0 dev lo").await;
     let _ = fs::write("/proc/sys/net/ipv6/ip_nonlocal_bind", "1");
     let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
     // If memory runs out, the kernel kills the rehearsal before the live database.
@@ -129,10 +126,9 @@ pub async fn isolate(
     if !is_empty {
         mount_scratch(data_dir, owner, confinement).await?;
     }
-    run(tool_command("mount").args(["-t", "tmpfs", "tmpfs", PRIVATE_TMPFS])).await?;
+    run_tool(tool_command("mount").args(["-t", "tmpfs", "tmpfs", PRIVATE_TMPFS])).await?;
     if is_empty {
-        let created = as_user(owner, || fs::create_dir(data_dir));
-        created.map_err(|error| io_failure(io_context("create", data_dir)(error)))?;
+        as_user(owner, || fs::create_dir(data_dir)).map_err(io_context("create", data_dir))?;
     }
     if confinement.no_new_privileges {
         let set = rustix::thread::set_no_new_privs(true);
@@ -141,39 +137,30 @@ pub async fn isolate(
     Ok(())
 }
 
-async fn run(command: &mut Command) -> Result<(), Unknown> {
-    run_tool(command).await.map_err(Unknown::unavailable)
-}
-
 /// Mounts the scratch copy over the data directory.
 async fn mount_scratch(
     data_dir: &Path,
     owner: Option<&Owner>,
     confinement: &Confinement,
 ) -> Result<(), Unknown> {
-    let resolved = data_dir.canonicalize();
-    let resolved = resolved.map_err(io_context("resolve", data_dir));
-    let resolved = resolved.map_err(io_failure)?;
-    let store = Store::open(&resolved).map_err(io_failure)?;
+    let resolved = fs::canonicalize(data_dir).map_err(io_context("resolve", data_dir))?;
+    let store = Store::open(&resolved)?;
     // systemd keeps the directory of a `DynamicUser=` service below one that only root may enter,
     // and replaces that one for the service. Do the same.
     let is_closed = |path: &&Path| as_user(owner, || fs::metadata(path.join("."))).is_err();
     if let Some(closed) = resolved.ancestors().skip(1).filter(is_closed).last() {
         let options = ["-t", "tmpfs", "-o", "mode=755", "tmpfs"];
-        run(tool_command("mount").args(options).arg(closed)).await?;
-        let created = files::create_public_dirs(&resolved);
-        created.map_err(|error| io_failure(io_context("create", &resolved)(error)))?;
+        run_tool(tool_command("mount").args(options).arg(closed)).await?;
+        files::create_public_dirs(&resolved).map_err(io_context("create", &resolved))?;
     }
     // The relative path cannot be redirected by renaming the store.
     let mut mount = tool_command("mount");
-    mount.current_dir(store.root().map_err(io_failure)?);
-    run(mount
-        .args(["--no-canonicalize", "--bind", SCRATCH])
-        .arg(&resolved))
-    .await?;
+    mount.current_dir(store.root()?);
+    mount.args(["--no-canonicalize", "--bind", SCRATCH]);
+    run_tool(mount.arg(&resolved)).await?;
     if !confinement.read_only.is_empty() {
         let options = ["-o", "remount,bind,rw"];
-        run(tool_command("mount").args(options).arg(&resolved)).await?;
+        run_tool(tool_command("mount").args(options).arg(&resolved)).await?;
     }
     Ok(())
 }
@@ -196,10 +183,8 @@ pub(crate) fn available_memory() -> Option<u64> {
 fn free_in_group(group: &Path) -> Option<u64> {
     let read = |name| fs::read_to_string(group.join(name)).ok();
     let number = |text: &str| text.trim().parse::<u64>().ok();
-    let (limit, used) = (
-        number(&read("memory.max")?)?,
-        number(&read("memory.current")?)?,
-    );
+    let limit = number(&read("memory.max")?)?;
+    let used = number(&read("memory.current")?)?;
     let stat = read("memory.stat")?;
     let cached = stat.lines().filter_map(|line| {
         let (name, bytes) = line.split_once(' ')?;

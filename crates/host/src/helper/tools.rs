@@ -2,6 +2,7 @@
 
 use std::process::Stdio;
 
+use aegis_updates_core::data::unknown::Unknown;
 use tokio::process::Command;
 
 /// The search path for `ip`, `nft` and similar tools, which are not on every user's `PATH`.
@@ -18,17 +19,19 @@ pub(super) fn tool_command(name: &str) -> Command {
 }
 
 /// Runs a tool, and returns its error output if it fails.
-pub(super) async fn run_tool(command: &mut Command) -> Result<(), String> {
-    let name = command
-        .as_std()
-        .get_program()
-        .to_string_lossy()
-        .into_owned();
-    match command.output().await {
-        Ok(output) if output.status.success() => Ok(()),
-        Ok(output) => Err(describe_failure(&name, &output)),
-        Err(error) => Err(format!("cannot run {name}: {error}")),
-    }
+pub(super) async fn run_tool(command: &mut Command) -> Result<(), Unknown> {
+    let output = command.output().await;
+    let name = command.as_std().get_program().to_string_lossy();
+    Err(Unknown::unavailable(match output {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => describe_failure(&name, &output),
+        Err(error) => format!("cannot run {name}: {error}"),
+    }))
+}
+
+/// Runs `ip` with arguments that are separated by spaces.
+pub(super) async fn run_ip(arguments: &str) -> Result<(), Unknown> {
+    run_tool(tool_command("ip").args(arguments.split(' '))).await
 }
 
 pub(crate) fn describe_failure(name: &str, output: &std::process::Output) -> String {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
+use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
@@ -15,6 +16,7 @@ use aegis_updates_core::data::OTHER_FILES;
 use aegis_updates_core::data::facts::{Conversion, Files, TrialOutcome};
 use aegis_updates_core::data::reading::{Reading, TrialRun};
 use aegis_updates_core::data::unknown::Unknown;
+use anyhow::{Context as _, anyhow, bail};
 use rustix::fs::{Access, OFlags};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
@@ -33,7 +35,6 @@ use crate::copies::DataDir;
 use crate::copies::room::reserve_scratch;
 use crate::installation::install::Install;
 use crate::process::launch::Launch;
-use crate::storage::files::io_failure;
 use crate::storage::guarded;
 use crate::supervisor::log;
 use crate::system::session::{self, Owner};
@@ -80,7 +81,7 @@ pub struct Step {
 }
 
 impl Step {
-    fn open_release(&self) -> std::io::Result<File> {
+    fn open_release(&self) -> io::Result<File> {
         let flags = OFlags::NONBLOCK.bits().cast_signed();
         let file = File::options()
             .read(true)
@@ -88,7 +89,7 @@ impl Step {
             .open(guarded::pin(&self.release, Access::READ_OK)?)?;
         let kind = file.metadata()?.file_type();
         let file = (kind.is_file() || kind.is_dir()).then_some(file);
-        file.ok_or_else(|| std::io::Error::other("it is not a regular file"))
+        file.ok_or_else(|| io::Error::other("it is not a regular file"))
     }
 }
 
@@ -116,7 +117,7 @@ pub async fn run(
     // Refuse to run if a second database would not fit in memory.
     let needed_bytes = match trial.memory_bytes {
         Some(bytes) => bytes,
-        None => data.disk_usage().map_err(io_failure)?,
+        None => data.disk_usage()?,
     };
     if let Some(free_bytes) = sandbox::available_memory().filter(|free| *free < needed_bytes) {
         return Err(Unknown::NoMemory {
@@ -132,7 +133,7 @@ pub async fn run(
         Files::Copy(id) => Some(id),
     };
     let copied_at = SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms());
-    let copied = store.fill_scratch(&data, copy).map_err(io_failure)?;
+    let copied = store.fill_scratch(&data, copy)?;
     let cancelled = async {
         while is_wanted() {
             sleep(POLL_INTERVAL * 5).await;
@@ -151,7 +152,7 @@ pub async fn run(
     // A killed binary can still be writing for a moment.
     if store.remove_scratch().is_err() {
         sleep(Duration::from_secs(1)).await;
-        store.remove_scratch().map_err(io_failure)?;
+        store.remove_scratch()?;
     }
     // On a busy host, a writer can pause for long between truncating a file and filling it.
     let was_rewritten = |path: &&PathBuf| {
@@ -159,11 +160,8 @@ pub async fn run(
         now.is_some_and(|now| now.len() > 0 || now.modified().is_ok_and(|at| at > copied_at))
     };
     let model_files = adapter.model_files();
-    let torn = copied
-        .empty
-        .iter()
-        .filter(was_rewritten)
-        .chain(&copied.torn);
+    let truncated = copied.empty.iter().filter(was_rewritten);
+    let torn = truncated.chain(&copied.torn);
     let torn = torn.map(|path| model_of(&model_files, path));
     let torn = torn.filter(|model| *model != OTHER_FILES);
     Ok(TrialOutcome {
@@ -174,13 +172,12 @@ pub async fn run(
 
 /// Runs this program again in the namespaces, where it calls `run_isolated`, and parses its output.
 async fn enter_namespaces() -> Result<TrialOutcome, Unknown> {
-    let failed = |error: std::io::Error| Unknown::failed(error.to_string());
+    let failed = |error: io::Error| Unknown::failed(error.to_string());
     let mut command = sandbox::unshare();
     command
         .arg(std::env::current_exe().map_err(failed)?)
         .args(std::env::args_os().skip(1))
-        .arg("--isolated");
-    command
+        .arg("--isolated")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -191,16 +188,12 @@ async fn enter_namespaces() -> Result<TrialOutcome, Unknown> {
     // Keep standard input open. The isolated process exits when it closes.
     let _lifeline = child.stdin.take();
     let output = child.wait_with_output().await.map_err(failed)?;
-    match serde_json::from_slice(&output.stdout) {
-        Ok(outcome) => outcome,
-        // Either this host allows no sandbox at all, or this one was killed.
-        Err(_) => sandbox::probe()
-            .await
-            .and(Err(Unknown::failed(describe_failure(
-                "the sandbox",
-                &output,
-            )))),
+    if let Ok(outcome) = serde_json::from_slice(&output.stdout) {
+        return outcome;
     }
+    // Either this host allows no sandbox at all, or this one was killed.
+    sandbox::probe().await?;
+    Err(Unknown::failed(describe_failure("the sandbox", &output)))
 }
 
 /// The first process inside the namespaces. Prints the result of the steps as JSON.
@@ -208,19 +201,19 @@ pub(crate) async fn run_isolated(
     trial: &TrialJob,
     adapter: &Adapter,
     install: &Install,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     // Outside a new PID namespace, the mounts would hide the live data from the host.
     if std::process::id() != 1 {
-        return Err("--isolated is only valid inside the rehearsal's namespaces".to_owned());
+        bail!("--isolated is only valid inside the rehearsal's namespaces");
     }
     std::thread::spawn(|| {
         // Standard input closes when the outer helper dies.
-        let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+        let _ = io::copy(&mut io::stdin(), &mut io::sink());
         std::process::exit(1);
     });
     let results = run_steps(trial, adapter, install).await;
-    serde_json::to_writer(std::io::stdout(), &results).map_err(|error| error.to_string())?;
-    std::io::Write::flush(&mut std::io::stdout()).map_err(|error| error.to_string())
+    serde_json::to_writer(io::stdout(), &results)?;
+    Ok(io::stdout().flush()?)
 }
 
 async fn run_steps(
@@ -239,7 +232,7 @@ async fn run_steps(
     let releases = Vec::from_iter(trial.steps.iter().map(Step::open_release));
     sandbox::isolate(&trial.location.path, owner, &trial.confinement).await?;
     let data = DataDir::open(&trial.location.path, Some(owner.cloned().unwrap_or(root)));
-    let data = data.map_err(io_failure)?.without(own_files);
+    let data = data?.without(own_files);
     let (mut outcome, mut known_items) = (TrialOutcome::default(), trial.known_items.clone());
     let began_unix_ms = unix_ms();
     let mut restart_began = Instant::now();
@@ -254,8 +247,7 @@ async fn run_steps(
             .as_ref()
             .and_then(|it| Watch::start(&data, &it.list(&data, true).ok()?));
         let started_unix_ms = unix_ms();
-        let started = start(&step.release, release, &launch, &directory, install).await;
-        let mut child = started.map_err(Unknown::unavailable)?;
+        let mut child = start(&step.release, release, &launch, &directory, install).await?;
         let inspect = async || {
             let (mut reading, survey) =
                 count(adapter, &data, &known_items, started_unix_ms).await?;
@@ -289,9 +281,9 @@ async fn run_steps(
                     Ok(Reading { run, ..reading })
                 }
                 Err(why) => match child.try_wait() {
-                    Ok(Some(status)) => Err(format!("exited ({status})")),
+                    Ok(Some(status)) => Err(anyhow!("exited ({status})")),
                     _ if matches!(why, Unknown::BadResponse { .. }) => {
-                        Err(format!("reports healthy but serves no data ({why})"))
+                        Err(anyhow!("reports healthy but serves no data ({why})"))
                     }
                     _ => return Err(why),
                 },
@@ -307,13 +299,13 @@ async fn run_steps(
             }
         }
         if let Some(scope) = scope.filter(|_| result.is_ok()) {
-            let files = list_after_stop(&scope, &data, watch).map_err(io_failure)?;
+            let files = list_after_stop(&scope, &data, watch)?;
             outcome.stops.push(files);
         }
         let has_failed = result.is_err();
         outcome
             .steps
-            .push(result.map_err(|why| append_log_tail(why, &directory.join("log"))));
+            .push(result.map_err(|why| append_log_tail(&why, &directory.join("log"))));
         if has_failed {
             break;
         }
@@ -324,12 +316,14 @@ async fn run_steps(
 /// Places the step's release in `directory` and starts it, with its output in `directory/log`.
 async fn start(
     name: &Path,
-    opened: std::io::Result<File>,
+    opened: io::Result<File>,
     launch: &Launch,
     directory: &Path,
     install: &Install,
-) -> Result<Child, String> {
-    let start_error = |error: std::io::Error| format!("cannot start {}: {error}", name.display());
+) -> Result<Child, Unknown> {
+    let start_error = |error: io::Error| {
+        Unknown::unavailable(format!("cannot start {}: {error}", name.display()))
+    };
     let opened = opened.map_err(start_error)?;
     let release_source = PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()));
     let executable_mode = || Permissions::from_mode(0o755);
@@ -340,13 +334,9 @@ async fn start(
     // A multi-file release is mounted read-only. A single binary is copied.
     if release_source.is_dir() {
         fs::create_dir(&release).map_err(start_error)?;
-        run_tool(
-            tool_command("mount")
-                .args(["--no-canonicalize", "--bind", "-o", "ro", "."])
-                .current_dir(release_source)
-                .arg(&release),
-        )
-        .await?;
+        let mut mount = tool_command("mount");
+        mount.args(["--no-canonicalize", "--bind", "-o", "ro", "."]);
+        run_tool(mount.current_dir(release_source).arg(&release)).await?;
     } else {
         fs::copy(release_source, &release)
             .and_then(|_| fs::set_permissions(&release, executable_mode()))
@@ -358,17 +348,13 @@ async fn start(
         .args(&launch.arguments)
         .env_clear()
         .envs(&launch.environment)
-        .current_dir(&launch.working_dir);
-    command
+        .current_dir(&launch.working_dir)
         .env_remove("NOTIFY_SOCKET")
         .stdin(Stdio::null())
         .stdout(log.try_clone().map_err(start_error)?)
         .stderr(log);
-    session::set_new_session(
-        &mut command,
-        launch.limits,
-        switchable(launch.owner.as_ref()),
-    );
+    let owner = switchable(launch.owner.as_ref());
+    session::set_new_session(&mut command, launch.limits, owner);
     session::spawn(&mut command).await.map_err(start_error)
 }
 
@@ -384,7 +370,7 @@ async fn wait_until_healthy(
     child: &mut Child,
     limit: Millis,
     adapter: &Adapter,
-) -> Result<Option<String>, String> {
+) -> anyhow::Result<Option<String>> {
     let mut last_probe = String::new();
     let until_healthy = async {
         loop {
@@ -397,14 +383,11 @@ async fn wait_until_healthy(
         }
     };
     let wait_result = tokio::select! {
-        status = child.wait() => return Err(match status {
-            Ok(status) => format!("exited ({status})"),
-            Err(error) => format!("was lost: {error}"),
-        }),
+        status = child.wait() => bail!("exited ({})", status.context("was lost")?),
         wait_result = timeout(limit.as_duration(), until_healthy) => wait_result,
     };
     wait_result.map_err(|_| {
-        format!("was not healthy after {limit}, the plan's --verify-deadline ({last_probe})")
+        anyhow!("was not healthy after {limit}, the plan's --verify-deadline ({last_probe})")
     })
 }
 
@@ -424,7 +407,7 @@ async fn count(
     // The survey blocks, so it must not run while a request's timeout does.
     let survey = Survey::after_start(started_unix_ms, || adapter.survey(data))
         .await
-        .map_err(io_failure);
+        .map_err(Unknown::from);
     let (reading, survey) = adapter.count(&context, async { survey }).await?;
     if reading.refused().count() == reading.models.len() {
         let why = reading.refused().next().map(|(_, why)| why.clone());
@@ -434,21 +417,21 @@ async fn count(
 }
 
 /// Stops the database with SIGTERM and waits for it to save its data, which the next step reads.
-async fn stop(child: &mut Child, limit: Millis) -> Result<(), String> {
+async fn stop(child: &mut Child, limit: Millis) -> anyhow::Result<()> {
     if let Some(pid) = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())) {
-        kill_process(pid, Signal::TERM).map_err(|error| format!("cannot be stopped: {error}"))?;
+        kill_process(pid, Signal::TERM).context("cannot be stopped")?;
     }
     let exited = timeout(limit.as_duration(), child.wait()).await;
     exited
         .map(drop)
-        .map_err(|_| format!("did not exit within {limit} of SIGTERM"))
+        .map_err(|_| anyhow!("did not exit within {limit} of SIGTERM"))
 }
 
 /// Appends the last lines of the log at `path` to an error message.
-fn append_log_tail(why: String, path: &Path) -> String {
+fn append_log_tail(why: &anyhow::Error, path: &Path) -> String {
     let lines = log::tail(path, LOG_LINES).unwrap_or_default();
     match aegis_updates_core::base::text::quote_log(&lines) {
-        Some(log) => format!("{why}; {log}"),
-        None => why,
+        Some(log) => format!("{why:#}; {log}"),
+        None => format!("{why:#}"),
     }
 }

@@ -23,11 +23,11 @@ use std::time::{Duration, SystemTime};
 
 use aegis_updates_core::data::host::Fence;
 use aegis_updates_core::data::replication::Report;
+use aegis_updates_core::data::unknown::Unknown;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::process::ProcessIdentity;
-use crate::storage::files::describe;
-use crate::storage::files::io_context;
+use crate::storage::files::{Error, io_context};
 use crate::storage::{files, json_file};
 use crate::system::boot_clock;
 
@@ -93,32 +93,30 @@ impl Control {
     }
 
     /// Removes the `release` file, so that the listener stores writes and does not replay them.
-    pub fn hold(&self) -> Result<(), String> {
+    pub fn hold(&self) -> Result<(), Unknown> {
         self.renew_lease()?;
-        files::remove_durably(&self.directory.join("release")).map_err(describe)
+        files::remove_durably(&self.directory.join("release")).map_err(failed)
     }
 
     /// Allows the listener to start the replay.
-    pub fn release(&self) -> Result<(), String> {
-        self.touch("release")
+    pub fn release(&self) -> Result<(), Unknown> {
+        self.touch("release").map_err(failed)
     }
 
     /// Sets whether the listener stays after the replay, and renews its lease.
-    pub fn set_standby(&self, is_wanted: bool) -> Result<(), String> {
+    pub fn set_standby(&self, is_wanted: bool) -> Result<(), Unknown> {
         self.renew_lease()?;
-        self.set_file("standby", is_wanted)
+        self.set_file("standby", is_wanted).map_err(failed)
     }
 
-    fn renew_lease(&self) -> Result<(), String> {
-        self.touch("lease")
+    fn renew_lease(&self) -> Result<(), Unknown> {
+        self.touch("lease").map_err(failed)
     }
 
     /// Returns a value that changes with each renewal.
     pub(super) fn last_renewal(&self) -> Option<SystemTime> {
-        fs::metadata(self.directory.join("lease"))
-            .ok()?
-            .modified()
-            .ok()
+        let lease = fs::metadata(self.directory.join("lease")).ok()?;
+        lease.modified().ok()
     }
 
     /// Whether the daemon has allowed the replay.
@@ -130,12 +128,12 @@ impl Control {
         self.directory.join("standby").exists()
     }
 
-    pub(super) fn set(&self, flag: Flag, is_set: bool) -> Result<(), String> {
+    pub(super) fn set(&self, flag: Flag, is_set: bool) -> Result<(), Error> {
         self.set_file(flag.name(), is_set)
     }
 
     /// Shows the daemon the address family of the database whose clients may be refused, if any.
-    pub(super) fn set_marker(&self, database: Option<SocketAddr>) -> Result<(), String> {
+    pub(super) fn set_marker(&self, database: Option<SocketAddr>) -> Result<(), Error> {
         self.set(Flag::Marker, database.is_some_and(|it| it.is_ipv4()))?;
         self.set(Flag::MarkerV6, database.is_some_and(|it| it.is_ipv6()))
     }
@@ -146,12 +144,10 @@ impl Control {
 
     /// Records that this listener's rules are in place. A symbolic link is atomic, and needs no free
     /// block.
-    pub(super) fn announce(&self) -> Result<(), String> {
+    pub(super) fn announce(&self) -> Result<(), Error> {
         let path = self.directory.join("listener");
         let linked = std::os::unix::fs::symlink(boot_clock::now_ms().to_string(), &path);
-        linked
-            .map_err(io_context("create", &path))
-            .map_err(describe)
+        linked.map_err(io_context("create", &path))
     }
 
     /// Identifies the listener that would store a write if the database were down.
@@ -166,7 +162,7 @@ impl Control {
     }
 
     /// Starts this listener's fence with the given number.
-    pub fn raise_fence(&self, number: u64) -> Result<(), String> {
+    pub fn raise_fence(&self, number: u64) -> Result<(), Error> {
         let listener = ProcessIdentity::from_pid(std::process::id());
         let path = self.directory.join("fence");
         // A partial file does not parse, so it is no fence.
@@ -175,7 +171,7 @@ impl Control {
     }
 
     /// Ends the fence. It must be called before anything can write to the database.
-    pub(crate) fn lower_fence(&self) -> Result<(), String> {
+    pub(crate) fn lower_fence(&self) -> Result<(), Error> {
         self.remove("fence")?;
         self.set(Flag::Cut, false)?;
         self.set(Flag::Unfenced, false)
@@ -222,12 +218,10 @@ impl Control {
 
     /// Takes the listener's lock, or returns `None` if another listener holds it. Retries, because
     /// `is_running` also takes the lock briefly.
-    pub async fn lock(&self) -> Result<Option<File>, String> {
+    pub async fn lock(&self) -> Result<Option<File>, Error> {
         self.set_file("lock", true)?;
         let path = self.directory.join("lock");
-        let lock = File::open(&path)
-            .map_err(io_context("open", &path))
-            .map_err(describe)?;
+        let lock = File::open(&path).map_err(io_context("open", &path))?;
         for _ in 0..10 {
             if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok() {
                 self.set(Flag::Active, false)?;
@@ -239,9 +233,9 @@ impl Control {
         Ok(None)
     }
 
-    pub fn report(&self) -> Result<Report, String> {
+    pub fn report(&self) -> Result<Report, Unknown> {
         let report = json_file::read(&self.directory.join("report.json"));
-        let mut report: Report = report.map_err(describe)?.unwrap_or_default();
+        let mut report: Report = report.map_err(failed)?.unwrap_or_default();
         let refusals = fs::metadata(self.directory.join("lock")).map_or(0, |lock| lock.len());
         report.dropped = report.dropped.max(refusals);
         report.paused = self.has(Flag::Paused);
@@ -256,14 +250,14 @@ impl Control {
         let _ = lock.and_then(|lock| lock.set_len(lock.metadata()?.len() + 1));
     }
 
-    pub(crate) fn save_report(&self, report: &Report) -> Result<(), String> {
-        json_file::write(&self.directory.join("report.json"), report).map_err(describe)
+    pub(crate) fn save_report(&self, report: &Report) -> Result<(), Error> {
+        json_file::write(&self.directory.join("report.json"), report)
     }
 
-    pub(crate) fn clear_report(&self) -> Result<(), String> {
-        self.touch("lock")?;
-        self.set(Flag::Paused, false)?;
-        self.remove("report.json")
+    pub(crate) fn clear_report(&self) -> Result<(), Unknown> {
+        self.touch("lock").map_err(failed)?;
+        self.set(Flag::Paused, false).map_err(failed)?;
+        self.remove("report.json").map_err(failed)
     }
 
     pub fn record_error(&self, error: &str) {
@@ -276,7 +270,7 @@ impl Control {
         self.remove("error").ok().map(|()| error)
     }
 
-    fn set_file(&self, name: &str, exists: bool) -> Result<(), String> {
+    fn set_file(&self, name: &str, exists: bool) -> Result<(), Error> {
         match exists {
             true if self.directory.join(name).exists() => Ok(()),
             true => self.touch(name),
@@ -285,20 +279,22 @@ impl Control {
     }
 
     /// Creates or empties a file.
-    fn touch(&self, name: &str) -> Result<(), String> {
+    fn touch(&self, name: &str) -> Result<(), Error> {
         let path = self.directory.join(name);
         let touched = fs::create_dir_all(&self.directory).and_then(|()| File::create(&path));
-        touched
-            .map(drop)
-            .map_err(io_context("write", &path))
-            .map_err(describe)
+        touched.map(drop).map_err(io_context("write", &path))
     }
 
-    fn remove(&self, name: &str) -> Result<(), String> {
+    fn remove(&self, name: &str) -> Result<(), Error> {
         let path = self.directory.join(name);
         match fs::remove_file(&path).map_err(io_context("remove", &path)) {
-            Err(error) if !error.is_not_found() => Err(describe(error)),
+            Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(()),
         }
     }
+}
+
+/// Converts an error for the daemon. Unlike `Unknown::from`, it does not single out a full disk.
+fn failed(error: Error) -> Unknown {
+    Unknown::failed(format!("{error}: {}", error.source))
 }

@@ -1,21 +1,31 @@
 //! The listener: a process that stores the writes that peers replicate while the database is down,
 //! and replays them in order. It runs from the node's restart to the end of the plan.
 //!
-//! ```text
-//!            +--a write finds the port closed--> Diverting --+
-//!            |                                       | hold  | released, database healthy,
-//! Off <-- Standby --hold--> Closing --> Fenced <-----+       | queue replayed
-//!            ^                            |                  |
-//!            +----------------------------+------------------+
-//! ```
+//! Its phase is the `Mode` of its firewall rules:
 //!
-//! For a planned restart the daemon *holds* the listener, which then also shuts clients out. The time
-//! until the replay begins is a *fence*: the data is known not to change. The daemon *releases* the
-//! listener after it has checked the data. The standby is no fence, because clients reach the
-//! database. If the daemon stops renewing its lease, the listener replays and exits without it.
+//! | Phase | Peers' writes | Clients | Ends when |
+//! |---|---|---|---|
+//! | `Standby` | Reach the database | Served | A write finds the port closed, or the daemon holds or dismisses the listener |
+//! | `Diverting` | Stored | Served | The queue is replayed or abandoned, or a hold shuts clients out |
+//! | `Closing` | Stored | Cannot connect | Open requests have finished or were cut |
+//! | `Fenced` | Stored | Shut out | The queue is replayed, which leads back to `Standby` |
+//! | `Off` | Reach the database | Served | The process exits |
 //!
-//! Writes are still stored during the replay, so a new write cannot overtake an older one. If the
-//! queue does not shrink, new writes are let past it, and that is reported as a possible loss.
+//! The daemon holds the listener before a planned restart, and releases it after it has checked the
+//! data. A fence tells the daemon that nothing can write to the database in between. If the daemon
+//! stops renewing its lease, the listener counts as released and dismissed. `next_step` chooses what
+//! a released listener does.
+//!
+//! The listener never touches the database's files. A stored write is acknowledged only once it is on
+//! disk, and every outcome other than delivery in order is in the report that the daemon reads:
+//!
+//! | Case | Outcome | Reported as |
+//! |---|---|---|
+//! | A write arrives during the replay | It is queued behind the older ones | |
+//! | The queue or the disk is full | The peer receives an error | `dropped` |
+//! | The database rejects a write, or does not respond | It is set aside, and never sent twice | `rejected`, `in_doubt` |
+//! | The queue does not shrink | New writes overtake it | `reordered` |
+//! | The database stays down for `ABANDON_AFTER` | The queue is set aside for an operator | `interrupted` |
 
 mod clients;
 mod control;
@@ -35,6 +45,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::task::{JoinSet, block_in_place};
@@ -59,7 +70,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The most disk space that stored writes may use. Further writes are refused.
 const STORE_BYTES_MAX: u64 = 256 << 20;
 /// How long a standby with stored writes waits for the database after the plan or the lease ends.
-const OVERTIME: Duration = Duration::from_secs(600);
+const ABANDON_AFTER: Duration = Duration::from_secs(600);
 /// The mark (`SO_MARK`) of the listener's sockets. It exempts their connections from the rules, and
 /// distinguishes a diverted connection from the database's, which has the same port. It avoids the
 /// higher bits, which container networks and VPNs interpret.
@@ -87,16 +98,12 @@ impl Settings {
     /// Whether a listener with these settings can stay in place of one with `wanted`. Replacing it
     /// would leave a moment without protection.
     pub fn covers(&self, wanted: &Self) -> bool {
-        let fixed = |it: &Self| {
-            (
-                it.database,
-                it.bind,
-                it.refuses_clients,
-                it.clients_wait,
-                it.peers.is_empty(),
-            )
-        };
-        fixed(self) == fixed(wanted) && self.peers.is_superset(&wanted.peers)
+        self.database == wanted.database
+            && self.bind == wanted.bind
+            && self.refuses_clients == wanted.refuses_clients
+            && self.clients_wait == wanted.clients_wait
+            && self.peers.is_empty() == wanted.peers.is_empty()
+            && self.peers.is_superset(&wanted.peers)
     }
 }
 
@@ -113,7 +120,9 @@ struct Listener {
     forwarded_writes: TaskTracker,
 }
 
+/// Where writes go. One lock covers it, so no write is stored while the phase changes.
 struct State {
+    control: Control,
     rules: Rules,
     /// `None` while writes go straight to the database.
     queue: Option<Queue>,
@@ -121,16 +130,98 @@ struct State {
     is_overtaking: bool,
 }
 
+impl State {
+    /// Enters the first phase. `queue` has the writes that an earlier listener left undelivered.
+    async fn start(&mut self, queue: Queue, lease: &Lease) -> Result<()> {
+        self.rules.set(Mode::Standby).await?;
+        self.control.announce()?;
+        if queue.length() == 0 && lease.is_released() {
+            return self.stand_by().await;
+        }
+        self.queue = Some(queue);
+        self.divert(Mode::Diverting).await
+    }
+
+    /// Stores every replicated write from now on, in `mode` or a stricter one that is in effect.
+    async fn divert(&mut self, mode: Mode) -> Result<()> {
+        self.control.set(Flag::Open, false)?;
+        if self.queue.is_none() {
+            let open = || Queue::open(self.control.clone(), STORE_BYTES_MAX);
+            self.queue = Some(block_in_place(open)?);
+        }
+        self.rules.set(mode.max(self.rules.mode())).await?;
+        Ok(self.control.set(Flag::Active, true)?)
+    }
+
+    /// Returns to the standby after the last delivery, unless the daemon holds the listener again.
+    ///
+    /// This side clears `Active` and then reads the release, while the daemon withdraws the release and
+    /// then reads `Active`. At least one of them therefore sees the other's change.
+    async fn finish_replay(&mut self, lease: &Lease) -> Result<()> {
+        self.control.set(Flag::Active, false)?;
+        if lease.is_released() {
+            self.stand_by().await?;
+        }
+        Ok(())
+    }
+
+    /// Lets peers and clients reach the database. The queue must be empty.
+    async fn stand_by(&mut self) -> Result<()> {
+        self.rules.set(Mode::Standby).await?;
+        (self.queue, self.is_overtaking) = (None, false);
+        Ok(self.control.set(Flag::Open, true)?)
+    }
+}
+
+/// What a released listener does next.
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    /// Nothing is stored, and the daemon wants the listener to stay.
+    Wait,
+    /// Nothing is stored, and the listener is dismissed.
+    Exit,
+    /// Sets the stored writes aside on disk, reports that, and exits.
+    Abandon,
+    Replay,
+}
+
+/// `unwanted_for` is the time since the daemon last held the listener or wanted it to stay.
+fn next_step(phase: Mode, is_wanted: bool, unwanted_for: Duration) -> Step {
+    match phase {
+        Mode::Standby if is_wanted => Step::Wait,
+        Mode::Standby => Step::Exit,
+        Mode::Diverting if unwanted_for >= ABANDON_AFTER => Step::Abandon,
+        Mode::Diverting | Mode::Closing | Mode::Fenced | Mode::Off => Step::Replay,
+    }
+}
+
+/// When a replay last sampled the queue's length, and that length.
+struct Progress(Option<(Instant, usize)>);
+
+impl Progress {
+    /// Takes a sample once per `CATCH_UP_INTERVAL`, and returns true if the queue has not shrunk.
+    ///
+    /// Aegis rewrites its SQL file for each statement, so with large tables the peers can add
+    /// statements faster than one connection delivers them. The replay would then never end.
+    fn detect_stall(&mut self, now: Instant, length: usize) -> bool {
+        if self.0.is_some_and(|(at, _)| now - at < CATCH_UP_INTERVAL) {
+            return false;
+        }
+        let previous = self.0.replace((now, length));
+        previous.is_some_and(|(_, previous_length)| length >= previous_length)
+    }
+}
+
 /// Runs until every stored write is delivered and no standby is wanted. An error is also written to
 /// a file for the daemon.
-pub async fn run(settings: Settings, directory: &Path) -> Result<(), String> {
+pub async fn run(settings: Settings, directory: &Path) -> Result<()> {
     let control = Control::new(directory);
     let Some(lock) = control.lock().await? else {
         return Ok(());
     };
     let connections = TaskTracker::new();
     let result = listen(settings, &control, connections.clone()).await;
-    result.inspect_err(|error| control.record_error(error))?;
+    result.inspect_err(|error| control.record_error(&format!("{error:#}")))?;
     // The next listener need not wait for these connections.
     drop(lock);
     connections.close();
@@ -138,11 +229,9 @@ pub async fn run(settings: Settings, directory: &Path) -> Result<(), String> {
     Ok(())
 }
 
-async fn listen(
-    settings: Settings,
-    control: &Control,
-    connections: TaskTracker,
-) -> Result<(), String> {
+/// Installs the rules, serves until the listener is dismissed, and removes the rules.
+async fn listen(settings: Settings, control: &Control, connections: TaskTracker) -> Result<()> {
+    // A listener that was killed may have left these behind.
     control.lower_fence()?;
     control.set(Flag::Open, false)?;
     if settings.refuses_clients && settings.database.is_ipv6() {
@@ -150,51 +239,48 @@ async fn listen(
     }
     control.set_marker(settings.refuses_clients.then_some(settings.database))?;
     let queue = Queue::open(control.clone(), STORE_BYTES_MAX)?;
-    let cannot_listen = |error| format!("cannot open a transparent socket: {error}");
-    let sockets = peers::bind(&settings).map_err(cannot_listen)?;
+    let cannot_listen = "cannot open a transparent socket";
+    let sockets = peers::bind(&settings).context(cannot_listen)?;
     let targets: io::Result<_> = sockets.iter().map(|socket| socket.local_addr()).collect();
-    let (rules, mut nft) = Rules::install(&settings, targets.map_err(cannot_listen)?).await?;
+    let (rules, mut nft) = Rules::install(&settings, targets.context(cannot_listen)?).await?;
+    let lease = Lease::new(control.clone());
+    let waiting_slots = waiting::slots();
+    let mut state = State {
+        control: control.clone(),
+        rules,
+        queue: None,
+        is_overtaking: false,
+    };
+    state.start(queue, &lease).await?;
+
     let listener = Arc::new(Listener {
         upstream: Upstream::new(&settings),
         settings,
         control: control.clone(),
-        lease: Lease::new(control.clone()),
-        waiting_slots: waiting::slots(),
-        state: Mutex::new(State {
-            rules,
-            queue: None,
-            is_overtaking: false,
-        }),
+        lease,
+        waiting_slots,
+        state: Mutex::new(state),
         connections,
         forwarded_writes: TaskTracker::new(),
     });
+    // A closed tracker still counts new writes, and its `wait` returns whenever none is left.
     listener.forwarded_writes.close();
-    {
-        let mut state = listener.state.lock().await;
-        state.rules.set(Mode::Standby).await?;
-        control.announce()?;
-        if queue.length() == 0 && listener.lease.is_released() {
-            listener.stand_by(&mut state).await?;
-        } else {
-            state.queue = Some(queue);
-            listener.divert(&mut state, Mode::Diverting).await?;
-        }
-    }
     let accept = |socket| peers::accept(socket, listener.clone());
     let mut tasks: JoinSet<()> = sockets.into_iter().map(accept).collect();
     let own = listener.clone();
     tasks.spawn(async move { own.lease.keep_time(!own.settings.peers.is_empty()).await });
     tokio::select! {
         result = listener.follow_daemon() => result?,
-        result = listener.limit_wait() => result?,
-        _ = nft.wait() => return Err("nft exited, which removed its rules".to_owned()),
+        result = listener.expire_client_wait() => result?,
+        _ = nft.wait() => bail!("nft exited, which removed its rules"),
     }
     let _ = nft.kill().await;
-    control.set_marker(None)
+    Ok(control.set_marker(None)?)
 }
 
 impl Listener {
-    async fn follow_daemon(&self) -> Result<(), String> {
+    /// The main loop: serves a hold if there is one, and then takes the next step.
+    async fn follow_daemon(&self) -> Result<()> {
         let (mut fences, mut wanted_at) = (0, Instant::now());
         loop {
             if !self.lease.is_released() {
@@ -207,61 +293,44 @@ impl Listener {
                 wanted_at = Instant::now();
             }
             let mut state = self.state.lock().await;
-            match state.rules.mode() {
-                Mode::Standby if is_wanted => {}
-                Mode::Standby => return state.rules.set(Mode::Off).await,
-                Mode::Diverting if wanted_at.elapsed() >= OVERTIME => {
+            match next_step(state.rules.mode(), is_wanted, wanted_at.elapsed()) {
+                Step::Wait => {
+                    drop(state);
+                    sleep(POLL_INTERVAL).await;
+                }
+                Step::Replay => {
+                    drop(state);
+                    self.replay().await?;
+                }
+                Step::Abandon => {
                     block_in_place(|| state.queue.take().map_or(Ok(()), Queue::abandon))?;
                     return state.rules.set(Mode::Off).await;
                 }
-                _ => {
-                    drop(state);
-                    self.replay().await?;
-                    continue;
-                }
+                Step::Exit => return state.rules.set(Mode::Off).await,
             }
-            drop(state);
-            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Refuses clients once they have waited too long, whichever step is slow.
-    async fn limit_wait(&self) -> Result<(), String> {
+    async fn expire_client_wait(&self) -> Result<()> {
         loop {
             sleep(RETRY_PAUSE).await;
             let rules = &mut self.state.lock().await.rules;
+            // Setting the same mode changes nothing until `CLIENT_WAIT` has passed.
             rules.set(rules.mode()).await?;
         }
     }
 
-    /// Stores every replicated write from now on, in `mode` or a stricter one that is in effect.
-    async fn divert(&self, state: &mut State, mode: Mode) -> Result<(), String> {
-        self.control.set(Flag::Open, false)?;
-        if state.queue.is_none() {
-            state.queue = Some(block_in_place(|| {
-                Queue::open(self.control.clone(), STORE_BYTES_MAX)
-            })?);
-        }
-        state.rules.set(mode.max(state.rules.mode())).await?;
-        self.control.set(Flag::Active, true)
-    }
-
-    async fn stand_by(&self, state: &mut State) -> Result<(), String> {
-        state.rules.set(Mode::Standby).await?;
-        (state.queue, state.is_overtaking) = (None, false);
-        self.control.set(Flag::Open, true)
-    }
-
     /// Keeps all writes from the database until the listener is released and the database is up.
-    async fn hold(&self, fence: u64) -> Result<(), String> {
+    async fn hold(&self, fence: u64) -> Result<()> {
         let mut state = self.state.lock().await;
         state.is_overtaking = false;
         if self.settings.refuses_clients {
-            self.divert(&mut state, Mode::Closing).await?;
+            state.divert(Mode::Closing).await?;
             drop(state);
             self.raise_fence(fence).await?;
         } else {
-            self.divert(&mut state, Mode::Diverting).await?;
+            state.divert(Mode::Diverting).await?;
             drop(state);
         }
         loop {
@@ -270,12 +339,15 @@ impl Listener {
             } else if !self.is_database_up().await {
                 sleep(RETRY_PAUSE).await;
             } else if self.lease.is_released() {
-                return self.control.lower_fence();
+                // The release is read again, because a new hold may have begun during the probe.
+                return Ok(self.control.lower_fence()?);
             }
         }
     }
 
-    async fn raise_fence(&self, number: u64) -> Result<(), String> {
+    /// Goes from `Closing` to `Fenced`. If a request cannot be ended, it stays in `Closing` and tells the
+    /// daemon that this hold has no fence.
+    async fn raise_fence(&self, number: u64) -> Result<()> {
         let mut clients = Clients::of(&self.settings);
         let (disconnected, forwarded) = tokio::join!(
             clients.disconnect(REQUEST_GRACE),
@@ -283,13 +355,14 @@ impl Listener {
         );
         // A request that cannot be cut must be able to finish, or the database would never exit.
         if disconnected.is_err() || forwarded.is_err() {
-            return self.control.set(Flag::Unfenced, true);
+            return Ok(self.control.set(Flag::Unfenced, true)?);
         }
         self.state.lock().await.rules.set(Mode::Fenced).await?;
         // A handshake may have completed since. If this fails, `settle` still reports the request.
         let _ = clients.disconnect(Duration::ZERO).await;
-        self.control.set(Flag::Cut, clients.settle().await)?;
-        self.control.raise_fence(number)
+        let has_running_request = clients.settle().await;
+        self.control.set(Flag::Cut, has_running_request)?;
+        Ok(self.control.raise_fence(number)?)
     }
 
     /// Without peers, the database may use TLS, and there is nothing to deliver.
@@ -302,35 +375,23 @@ impl Listener {
 
     /// Delivers the stored writes and returns to the standby. Ends early if the listener is held or
     /// the database fails.
-    async fn replay(&self) -> Result<(), String> {
-        let (control, mut is_up) = (&self.control, self.is_database_up().await);
-        // When the queue's length was last noted, and that length.
-        let mut progress: Option<(Instant, usize)> = None;
+    async fn replay(&self) -> Result<()> {
+        let mut is_up = self.is_database_up().await;
+        let mut progress = Progress(None);
         while is_up {
             let mut guard = self.state.lock().await;
             let state = &mut *guard;
             let Some(queue) = state.queue.as_mut().filter(|_| self.lease.is_released()) else {
                 return Ok(());
             };
-            // Aegis rewrites its SQL file for each statement, so with large tables the peers can add
-            // statements faster than one connection delivers them.
-            if progress.is_none_or(|(at, _)| at.elapsed() >= CATCH_UP_INTERVAL) {
-                let before = progress.replace((Instant::now(), queue.length()));
-                if before.is_some_and(|(_, length)| queue.length() >= length) {
-                    state.is_overtaking = true;
-                    block_in_place(|| queue.note_reordering())?;
-                }
+            if progress.detect_stall(Instant::now(), queue.length()) {
+                state.is_overtaking = true;
+                block_in_place(|| queue.note_reordering())?;
             }
             let Some(statement) = block_in_place(|| queue.begin_delivery())? else {
-                // The daemon may be withdrawing the release right now. This side clears `active` and
-                // then reads `release`, while the daemon removes `release` and then reads `active`. At
-                // least one of them therefore sees the other's change.
-                control.set(Flag::Active, false)?;
-                return match self.lease.is_released() {
-                    true => self.stand_by(state).await,
-                    false => Ok(()),
-                };
+                return state.finish_replay(&self.lease).await;
             };
+            // Peers can store further writes during the delivery.
             drop(guard);
             let delivery = self.upstream.deliver(statement).await;
             is_up = matches!(delivery, Delivery::Applied | Delivery::Rejected);
@@ -340,5 +401,41 @@ impl Listener {
         }
         sleep(RETRY_PAUSE).await;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod step_tests {
+    use super::*;
+
+    #[test]
+    fn released_listener_exits_only_with_an_empty_or_abandoned_queue() {
+        for (phase, is_wanted, seconds, expected) in [
+            (Mode::Standby, true, 0, Step::Wait),
+            (Mode::Standby, false, 0, Step::Exit),
+            (Mode::Diverting, true, 0, Step::Replay),
+            (Mode::Diverting, false, 599, Step::Replay),
+            (Mode::Diverting, false, 600, Step::Abandon),
+            (Mode::Closing, false, 600, Step::Replay),
+            (Mode::Fenced, false, 600, Step::Replay),
+        ] {
+            let step = next_step(phase, is_wanted, Duration::from_secs(seconds));
+            assert_eq!(step, expected, "{phase:?} {is_wanted} {seconds}");
+        }
+    }
+
+    #[test]
+    fn replay_stalls_if_an_interval_leaves_the_queue_no_shorter() {
+        let (start, mut progress) = (Instant::now(), Progress(None));
+        for (case, seconds, length, expected) in [
+            ("first sample", 0, 10, false),
+            ("within the interval", 29, 50, false),
+            ("shorter", 30, 9, false),
+            ("unchanged", 60, 9, true),
+            ("longer", 90, 12, true),
+        ] {
+            let now = start + Duration::from_secs(seconds);
+            assert_eq!(progress.detect_stall(now, length), expected, "{case}");
+        }
     }
 }

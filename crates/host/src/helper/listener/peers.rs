@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes, to_bytes};
-use axum::http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use axum::http::{Method, Request, Response, StatusCode, header};
+use axum::response::IntoResponse;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -118,23 +119,17 @@ async fn respond(
         (state.queue.is_none() || state.is_overtaking).then(|| listener.forwarded_writes.token())
     };
     if let Some(_writing) = writing {
-        match forward(
-            listener,
-            Request::from_parts(parts, statement.clone().into()),
-        )
-        .await
-        {
+        let request = Request::from_parts(parts, statement.clone().into());
+        match forward(listener, request).await {
             Err(NoResponse(Delivery::NotApplied)) => {}
             result => return result,
         }
     }
     // A separate task, so that a peer that hangs up cannot interrupt a change of the rules.
-    Ok(reply(
-        match tokio::spawn(store(listener.clone(), statement)).await {
-            Ok(true) => StatusCode::OK,
-            _ => unavailable,
-        },
-    ))
+    match tokio::spawn(store(listener.clone(), statement)).await {
+        Ok(true) => Ok(reply(StatusCode::OK)),
+        _ => Ok(reply(unavailable)),
+    }
 }
 
 /// Returns true once the statement is on disk and no later write can overtake it.
@@ -143,7 +138,7 @@ async fn store(listener: Arc<Listener>, statement: Bytes) -> bool {
     if state.rules.mode() == Mode::Off {
         return false;
     }
-    if listener.divert(&mut state, Mode::Diverting).await.is_err() {
+    if state.divert(Mode::Diverting).await.is_err() {
         listener.control.note_refusal();
         return false;
     }
@@ -162,14 +157,6 @@ async fn forward(
 }
 
 fn reply(status: StatusCode) -> Response<Body> {
-    let mut response = Response::new(Body::from(format!(
-        r#"{{"success":{}}}"#,
-        status.is_success()
-    )));
-    *response.status_mut() = status;
-    response.headers_mut().insert(
-        header::CONTENT_TYPE,
-        HeaderValue::from_static("application/json"),
-    );
-    response
+    let body = Body::from(format!(r#"{{"success":{}}}"#, status.is_success()));
+    (status, [(header::CONTENT_TYPE, "application/json")], body).into_response()
 }

@@ -13,9 +13,7 @@ use aegis_updates_core::data::replication::Report;
 
 use super::control::{Control, Flag};
 use super::upstream::Delivery;
-use crate::storage::files;
-use crate::storage::files::describe;
-use crate::storage::files::io_context;
+use crate::storage::files::{self, Error, io_context};
 use crate::system::wall_clock::unix_ms;
 
 /// The file extension of a statement that is waiting to be sent.
@@ -40,12 +38,10 @@ pub(crate) struct Queue {
 
 impl Queue {
     /// Opens the queue and recovers the statements that an earlier listener process stored.
-    pub(crate) fn open(control: Control, bytes_max: u64) -> Result<Self, String> {
+    pub(crate) fn open(control: Control, bytes_max: u64) -> anyhow::Result<Self> {
         let directory = control.queue_directory();
         for directory in [&directory, &control.skipped_directory()] {
-            fs::create_dir_all(directory)
-                .map_err(io_context("create", directory))
-                .map_err(describe)?;
+            fs::create_dir_all(directory).map_err(io_context("create", directory))?;
         }
         let report = control.report()?;
         let mut queue = Self {
@@ -56,23 +52,21 @@ impl Queue {
             bytes_max,
             report,
         };
-        let mut paths = files::entries(&directory).map_err(describe)?;
+        let mut paths = files::entries(&directory)?;
         paths.sort();
         for path in paths {
             let sequence = path
                 .file_stem()
                 .and_then(|stem| stem.to_str()?.parse::<u64>().ok());
-            match (
-                sequence,
-                path.extension().and_then(|suffix| suffix.to_str()),
-            ) {
+            let extension = path.extension().and_then(|suffix| suffix.to_str());
+            match (sequence, extension) {
                 (Some(sequence), Some(STORED)) => {
                     let length = fs::metadata(&path).map_or(0, |file| file.len());
                     queue.append(sequence, length);
                 }
                 (Some(sequence), Some(SENDING)) => queue.skip(sequence, Delivery::InDoubt)?,
                 // An incomplete file. The peer never received an acknowledgement for it.
-                _ => files::remove_durably(&path).map_err(describe)?,
+                _ => files::remove_durably(&path)?,
             }
         }
         // The previous listener was killed, so newer writes may have overtaken these.
@@ -87,10 +81,8 @@ impl Queue {
     pub(crate) fn push(&mut self, statement: &[u8]) -> bool {
         let length = statement.len() as u64;
         let fits = self.bytes + length.next_multiple_of(BLOCK_BYTES) <= self.bytes_max;
-        if fits
-            && files::write_durably(&self.path(self.next_sequence, STORED), statement, 0o600)
-                .is_ok()
-        {
+        let path = self.path(self.next_sequence, STORED);
+        if fits && files::write_durably(&path, statement, 0o600).is_ok() {
             self.append(self.next_sequence, length);
             return true;
         }
@@ -103,7 +95,7 @@ impl Queue {
 
     /// Marks the oldest statement as being sent and returns it, or returns `None` if the queue is
     /// empty. Call `finish_delivery` with the outcome.
-    pub(crate) fn begin_delivery(&mut self) -> Result<Option<Vec<u8>>, String> {
+    pub(crate) fn begin_delivery(&mut self) -> Result<Option<Vec<u8>>, Error> {
         let Some(&(sequence, _)) = self.entries.front() else {
             // Every loss is recorded already, so a full disk need not keep the peers diverted.
             if self.report != Report::default() {
@@ -112,28 +104,25 @@ impl Queue {
             return Ok(None);
         };
         let path = self.path(sequence, STORED);
-        let statement = fs::read(&path)
-            .map_err(io_context("read", &path))
-            .map_err(describe)?;
-        files::rename_durably(&path, &self.path(sequence, SENDING)).map_err(describe)?;
+        let statement = fs::read(&path).map_err(io_context("read", &path))?;
+        files::rename_durably(&path, &self.path(sequence, SENDING))?;
         Ok(Some(statement))
     }
 
     /// Records the outcome for the oldest statement. It stays queued only if it is safe to send
     /// again.
-    pub(crate) fn finish_delivery(&mut self, delivery: Delivery) -> Result<(), String> {
+    pub(crate) fn finish_delivery(&mut self, delivery: Delivery) -> Result<(), Error> {
         let Some(&(sequence, size)) = self.entries.front() else {
             return Ok(());
         };
         let sending = self.path(sequence, SENDING);
         match delivery {
             Delivery::NotApplied => {
-                return files::rename_durably(&sending, &self.path(sequence, STORED))
-                    .map_err(describe);
+                return files::rename_durably(&sending, &self.path(sequence, STORED));
             }
             Delivery::Applied => {
                 self.report.replayed += 1;
-                files::remove_durably(&sending).map_err(describe)?;
+                files::remove_durably(&sending)?;
             }
             Delivery::Rejected | Delivery::InDoubt => self.skip(sequence, delivery)?,
         }
@@ -143,12 +132,12 @@ impl Queue {
     }
 
     /// Sets the statements aside for an operator, so that no later plan applies them to newer data.
-    pub(crate) fn abandon(mut self) -> Result<(), String> {
+    pub(crate) fn abandon(mut self) -> Result<(), Error> {
         self.report.interrupted = true;
         self.control.save_report(&self.report)?;
         let directory = self.control.queue_directory();
         let undelivered = directory.with_file_name(format!("undelivered-{}", unix_ms()));
-        files::rename_durably(&directory, &undelivered).map_err(describe)?;
+        files::rename_durably(&directory, &undelivered)?;
         self.control.set(Flag::Active, false)
     }
 
@@ -157,7 +146,7 @@ impl Queue {
     }
 
     /// Records that new writes are let past the stored ones.
-    pub(crate) fn note_reordering(&mut self) -> Result<(), String> {
+    pub(crate) fn note_reordering(&mut self) -> Result<(), Error> {
         self.report.reordered = true;
         self.control.save_report(&self.report)
     }
@@ -171,7 +160,7 @@ impl Queue {
 
     /// Moves a rejected or in-doubt statement to the `skipped` directory. The report is saved
     /// first, so that a crash cannot leave the statement uncounted.
-    fn skip(&mut self, sequence: u64, delivery: Delivery) -> Result<(), String> {
+    fn skip(&mut self, sequence: u64, delivery: Delivery) -> Result<(), Error> {
         let (count, label) = match delivery {
             Delivery::Rejected => (&mut self.report.rejected, "rejected"),
             _ => (&mut self.report.in_doubt, "in-doubt"),
@@ -179,15 +168,14 @@ impl Queue {
         *count += 1;
         self.control.save_report(&self.report)?;
         let directory = self.control.skipped_directory();
-        let mut skipped_files = files::entries(&directory).map_err(describe)?;
+        let mut skipped_files = files::entries(&directory)?;
         skipped_files.sort();
         for outdated in skipped_files.iter().rev().skip(SKIPPED_KEPT - 1) {
-            files::remove_durably(outdated).map_err(describe)?;
+            files::remove_durably(outdated)?;
         }
         let now_ms = unix_ms();
         let name = format!("{now_ms}-{sequence:012}-{label}.json");
         files::rename_durably(&self.path(sequence, SENDING), &directory.join(name))
-            .map_err(describe)
     }
 
     fn path(&self, sequence: u64, extension: &str) -> PathBuf {

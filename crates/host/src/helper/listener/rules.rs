@@ -16,6 +16,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Stdio;
 use std::time::Duration;
 
+use aegis_updates_core::data::unknown::Unknown;
+use anyhow::{Context, Result};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::unix::pipe;
 use tokio::process::{Child, ChildStdin};
@@ -23,7 +25,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{CLIENT_WAIT, OWN_MARK, Settings};
 use crate::adapter::{FENCE_SOURCE_V6, fence_source};
-use crate::helper::tools::{run_tool, tool_command};
+use crate::helper::tools::{run_ip, run_tool, tool_command};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 const SYN: &str = "tcp flags & (syn | ack) == syn";
@@ -61,7 +63,7 @@ struct Table {
 
 /// Asks the kernel whether it would accept the rules, without installing them. Ports 1 and 2 are
 /// placeholders.
-pub async fn probe() -> Result<(), String> {
+pub async fn probe() -> Result<(), Unknown> {
     let address = IpAddr::from(Ipv4Addr::LOCALHOST);
     let settings = Settings {
         database: (address, 1).into(),
@@ -79,17 +81,14 @@ pub async fn probe() -> Result<(), String> {
 
 /// Adds the exempt IPv6 address. It is deprecated, so that the kernel avoids it as the source of other
 /// connections. It stays until a reboot, because open connections and this host's other nodes use it.
-pub async fn add_ipv6_source() -> Result<(), String> {
+pub async fn add_ipv6_source() -> Result<(), Unknown> {
     let arguments = format!("address replace {FENCE_SOURCE_V6}/128 dev lo nodad preferred_lft 0");
-    run_tool(tool_command("ip").args(arguments.split(' '))).await
+    run_ip(&arguments).await
 }
 
 impl Rules {
     /// Creates the table in mode `Off`. Also returns the process whose exit removes it.
-    pub async fn install(
-        settings: &Settings,
-        targets: Vec<SocketAddr>,
-    ) -> Result<(Self, Child), String> {
+    pub async fn install(settings: &Settings, targets: Vec<SocketAddr>) -> Result<(Self, Child)> {
         let spawn = || {
             let (writer, reader) = pipe::pipe()?;
             let writer = writer.into_blocking_fd()?;
@@ -102,12 +101,12 @@ impl Rules {
                 .stderr(writer);
             io::Result::Ok((command.spawn()?, reader))
         };
-        let (mut nft, reader) = spawn().map_err(|error| format!("cannot run nft: {error}"))?;
+        let (mut nft, reader) = spawn().context("cannot run nft")?;
         let mut rules = Self {
             table: Table::new(settings.clone(), targets),
             mode: Mode::Off,
             waiting_since: None,
-            commands: nft.stdin.take().ok_or("nft has no input")?,
+            commands: nft.stdin.take().context("nft has no input")?,
             output: BufReader::new(reader).lines(),
         };
         rules.commit(rules.table.create()).await?;
@@ -124,7 +123,7 @@ impl Rules {
 
     /// Replaces the rules atomically, and returns once the new ones are in effect. Setting the same
     /// mode again ends a wait that has lasted `CLIENT_WAIT`.
-    pub async fn set(&mut self, mode: Mode) -> Result<(), String> {
+    pub async fn set(&mut self, mode: Mode) -> Result<()> {
         let waiting_since = match mode {
             Mode::Off | Mode::Standby | Mode::Diverting => None,
             // The wait begins again with the fence, so a slow request leaves others the whole time.
@@ -146,7 +145,7 @@ impl Rules {
     }
 
     /// Runs one transaction. `nft` prints nothing on success, so a `describe` marks the end.
-    async fn commit(&mut self, commands: Vec<String>) -> Result<(), String> {
+    async fn commit(&mut self, commands: Vec<String>) -> Result<()> {
         let exchange = async {
             let input = commands.join("; ") + "\ndescribe meta mark\n";
             self.commands.write_all(input.as_bytes()).await?;
@@ -162,7 +161,7 @@ impl Rules {
         };
         let result = timeout(COMMAND_TIMEOUT, exchange).await;
         let result = result.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        result.map_err(|error| format!("nft failed: {error}"))
+        result.context("nft failed")
     }
 }
 
@@ -193,13 +192,10 @@ impl Table {
 
     fn rules(&self, mode: Mode, clients_wait: bool) -> Vec<String> {
         let Settings { database, bind, .. } = self.settings;
+        let port = database.port();
         let destination = match bind.is_unspecified() {
-            true => format!("tcp dport {} fib daddr type local", database.port()),
-            false => format!(
-                "{} daddr {bind} tcp dport {}",
-                family(bind),
-                database.port()
-            ),
+            true => format!("tcp dport {port} fib daddr type local"),
+            false => format!("{} daddr {bind} tcp dport {port}", family(bind)),
         };
         let (family, source) = (family(database.ip()), fence_source(database.ip()));
         let mut commands = Vec::new();
@@ -212,11 +208,9 @@ impl Table {
                 commands.push(format!("{add} iif lo {family} saddr {source} accept"));
                 commands.push(format!("{add} iif lo meta mark {OWN_MARK} accept"));
             }
-            commands.extend(
-                rules
-                    .iter()
-                    .map(|rule| format!("{add} {destination} {rule}")),
-            );
+            for rule in rules {
+                commands.push(format!("{add} {destination} {rule}"));
+            }
         }
         commands
     }
@@ -225,22 +219,18 @@ impl Table {
         if mode == Mode::Off || self.targets.is_empty() {
             return Vec::new();
         }
-        let while_open =
-            (mode == Mode::Standby).then(|| format!("{SYN} socket transparent 0 accept"));
-        let divert = |target: &SocketAddr| {
-            let peers = self
-                .settings
-                .peers
-                .iter()
-                .filter(|peer| peer.is_ipv4() == target.is_ipv4());
+        let mut rules = Vec::new();
+        if mode == Mode::Standby {
+            rules.push(format!("{SYN} socket transparent 0 accept"));
+        }
+        rules.extend(self.targets.iter().map(|target| {
+            let peers = self.settings.peers.iter();
+            let peers = peers.filter(|peer| peer.is_ipv4() == target.is_ipv4());
             let peers: Vec<_> = peers.map(IpAddr::to_string).collect();
             let (family, peers) = (family(target.ip()), peers.join(", "));
             format!("{SYN} {family} saddr {{ {peers} }} tproxy {family} to {target} accept")
-        };
-        while_open
-            .into_iter()
-            .chain(self.targets.iter().map(divert))
-            .collect()
+        }));
+        rules
     }
 
     fn refusal(&self, mode: Mode, clients_wait: bool) -> Vec<String> {

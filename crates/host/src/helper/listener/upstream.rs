@@ -1,6 +1,5 @@
-//! The write listener's connections to the local database. The listener stores the peers'
-//! replicated writes while the database is down. It uses these connections to replay them, to
-//! forward other requests and to check the database's health.
+//! The listener's connections to the local database: for the replay, for forwarded requests and for
+//! health checks.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
