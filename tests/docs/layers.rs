@@ -2,15 +2,38 @@
 
 use std::path::Path;
 
+/// Returns whether a path outside the comments goes through `module`.
+fn uses(source: &str, module: &str) -> bool {
+    let segment = format!("{module}::");
+    let is_in_name = |it: char| it.is_alphanumeric() || it == '_';
+    let mut code = source.lines().filter(|it| !it.trim().starts_with("//"));
+    code.any(|line| {
+        line.match_indices(&segment)
+            .any(|(start, _)| !line[..start].ends_with(is_in_name))
+    })
+}
+
 fn files_that_use(path: &Path, module: &str) -> Vec<String> {
+    // These tests check each decision together with its advice.
+    if path.ends_with("core/src/decision/tests") {
+        return Vec::new();
+    }
     if path.is_dir() {
         let entries = path.read_dir().unwrap();
         return entries
             .flat_map(|entry| files_that_use(&entry.unwrap().path(), module))
             .collect();
     }
-    let is_used = crate::read(path).contains(&format!("{module}::"));
+    let is_used = uses(&crate::read(path), module);
     Vec::from_iter(is_used.then(|| path.display().to_string()))
+}
+
+#[test]
+fn only_whole_module_names_in_code_count() {
+    assert!(uses("use crate::binary::install;", "binary"));
+    assert!(uses("    binary::install();", "binary"));
+    assert!(!uses("use crate::shared_binary::Sharer;", "binary"));
+    assert!(!uses("    /// See `binary::install`.", "binary"));
 }
 
 #[test]
@@ -20,7 +43,15 @@ fn lower_layers_do_not_import_higher_ones() {
         ("crates/host/src/helper", &daemon[..]),
         ("crates/host/src/adapter", &daemon),
         ("crates/host/src/copies", &daemon),
-        ("crates/core/src/data", &["host_machine"]),
+        ("crates/host/src/process", &["binary"]),
+        ("crates/host/src/binary", &["agent"]),
+        ("crates/host/src/protection", &["agent"]),
+        ("crates/core/src/data", &["host_machine", "advice"]),
+        ("crates/core/src/decision", &["advice"]),
+        ("crates/core/src/state_machine", &["advice"]),
+        ("crates/core/src/host_machine", &["advice"]),
+        ("crates/core/src/releases", &["decision", "advice"]),
+        ("crates/core/src/plans", &["data", "advice"]),
     ] {
         for module in forbidden {
             let files = files_that_use(&crate::root().join(directory), module);

@@ -1,13 +1,14 @@
 //! The data model and the decisions of aegis-updates, as pure functions.
 //!
-//! Three functions drive an update:
+//! Four functions drive an update:
 //!
 //! - `state_machine::apply` turns each Raft log entry into replicated state, on every member.
 //! - `decision::decide` reads that state on the leader, and returns the next command to propose.
 //! - `host_machine::advance` reads it on each host, and returns what to do on that machine.
+//! - `data::decision::decide` chooses whether a host starts a binary, restores data first, or refuses.
 //!
-//! The remaining modules define the values that they work on. `dry_run` runs all three together to
-//! preview a plan.
+//! `advice` explains their results to operators, and `dry_run` runs the first three together to
+//! preview a plan. The remaining modules define the values that they work on.
 //!
 //! Nothing here reads a clock, draws random numbers, performs I/O or iterates over an unordered
 //! map, and this crate's `clippy.toml` enforces that. Members therefore reach the same state from
@@ -15,6 +16,7 @@
 //! its seed.
 
 pub mod access;
+pub mod advice;
 pub mod base;
 pub mod cache;
 pub mod data;

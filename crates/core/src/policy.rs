@@ -1,5 +1,5 @@
-//! Decides whether a cluster may start a rolling update (a *roll*) to a release automatically,
-//! without an operator's command.
+//! Decides whether a cluster may start a rolling update to a release automatically, without an
+//! operator's command.
 //!
 //! The result is allow, defer or deny, with every reason that applies. `Policy::reasons` finds the
 //! reasons that follow from the policy, and callers add those that depend on the cluster's state.
@@ -15,8 +15,8 @@ use crate::plans::window::Window;
 /// The conditions under which a cluster rolls a release automatically.
 #[derive(Debug, Clone, Default)]
 pub struct Policy {
-    /// The cohorts (named groups of clusters) that this cluster belongs to. A release that is
-    /// signed for another cohort is denied.
+    /// The cohorts that this cluster belongs to. A release that is signed for another cohort is
+    /// denied.
     pub cohorts: BTreeSet<String>,
     /// The update window. `None` disables automatic rolls.
     pub window: Option<Window>,

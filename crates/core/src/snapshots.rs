@@ -5,9 +5,8 @@
 //! digest. The snapshot is committed when enough voters agree. This module defines the types, and
 //! `state_machine::snapshots` implements the protocol.
 //!
-//! The *identity epoch* is a counter that increases when the members, the administrators or the
-//! trusted repository change. `run_ms` is the replicated clock for deadlines, which nearly stops
-//! while the cluster has no quorum. The *journal* is the hash-chained audit log.
+//! `run_ms` is the replicated clock for deadlines, which nearly stops while the cluster has no
+//! quorum.
 
 use std::collections::BTreeMap;
 

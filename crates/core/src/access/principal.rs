@@ -76,14 +76,18 @@ impl Role {
     }
 }
 
-impl FromStr for Role {
-    type Err = String;
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid role `{name}`: expected cache, viewer, operator, approver or admin")]
+pub struct UnknownRole {
+    name: String,
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for Role {
+    type Err = UnknownRole;
+
+    fn from_str(text: &str) -> Result<Self, UnknownRole> {
         let matching_role = Self::ALL.into_iter().find(|role| role.name() == text);
-        matching_role.ok_or_else(|| {
-            format!("invalid role `{text}`: expected cache, viewer, operator, approver or admin")
-        })
+        matching_role.ok_or_else(|| UnknownRole { name: text.into() })
     }
 }
 

@@ -1,9 +1,5 @@
-//! The record and the signed statement for replacing a cluster administrator. Approvers (holders of
-//! the approver role) each sign the statement on their own machine, so the outgoing administrator
-//! does not take part.
-//!
-//! The *identity epoch* is a counter that increases when the members, the administrators or the
-//! trusted release repository change.
+//! The record and the signed statement for replacing a cluster administrator. Approvers each sign
+//! the statement on their own machine, so the outgoing administrator does not take part.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

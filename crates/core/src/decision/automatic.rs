@@ -1,6 +1,6 @@
 //! Decides when the leader starts a plan automatically, if an administrator has enabled that: the
-//! rollback of a revoked release, or a rolling update (roll) to the newest signed one. Neither
-//! starts unless every node is healthy.
+//! rollback of a revoked release, or a rolling update to the newest signed one. Neither starts
+//! unless every node is healthy.
 
 use crate::base::ids::NodeName;
 use crate::fleet::node::Node;
@@ -21,7 +21,7 @@ pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
     let command = rollback.map(Command::RollBackRevoked).or_else(roll)?;
     let names = state.nodes.keys().cloned().collect();
     check_ready_to_start(state, &names).ok()?;
-    unhealthy_nodes(state, |name| view.hosts.get(name)?.fresh_sample())
+    unhealthy_nodes(state, |name| view.fresh_sample(name))
         .next()
         .is_none()
         .then_some(command)
@@ -50,8 +50,6 @@ pub fn blockers(state: &State, view: &ClusterView) -> Vec<Reason> {
     };
     // Being outside the window is not an obstacle once it opens.
     blockers.retain(|reason| !matches!(reason, Reason::Outside(_)));
-    blockers.extend(unhealthy_nodes(state, |name| {
-        view.hosts.get(name)?.fresh_sample()
-    }));
+    blockers.extend(unhealthy_nodes(state, |name| view.fresh_sample(name)));
     blockers
 }

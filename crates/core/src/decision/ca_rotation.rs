@@ -1,8 +1,6 @@
 //! Drives a rotation of the cluster's certificate authority (CA). The rotation advances when every
 //! member has completed the current phase.
 
-use super::wait_reasons;
-use super::wait_reasons::Wait;
 use crate::base::ids::NodeName;
 use crate::fleet::ca_rotation::Step;
 use crate::fleet::view::ClusterView;
@@ -19,18 +17,13 @@ pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
     })
 }
 
-/// Describes a rotation in progress, naming the members that it is waiting for.
-pub fn wait(state: &State, view: &ClusterView) -> Option<Wait> {
-    let step = state.head.ca_rotation.as_ref()?.step;
-    Some(wait_reasons::ca_rotation(
-        step.phase,
-        &lagging_members(state, view, step),
-    ))
-}
-
 /// Returns the members that have not completed `step`, the current phase for the new CA.
 /// Unreachable members are included, because they may return with their old trust settings.
-fn lagging_members<'a>(state: &'a State, view: &ClusterView, step: Step) -> Vec<&'a NodeName> {
+pub(crate) fn lagging_members<'a>(
+    state: &'a State,
+    view: &ClusterView,
+    step: Step,
+) -> Vec<&'a NodeName> {
     let has_completed_step = |node: &NodeName| {
         let host = view.hosts.get(node);
         host.is_some_and(|host| {

@@ -2,7 +2,7 @@
 //! cluster.
 //!
 //! `decide` runs the stages below in order, and returns at the first one that yields a command or a
-//! leadership transfer (handoff). If none does, it returns the reasons that the plans are waiting.
+//! leadership transfer. If none does, it returns the reasons that the plans are waiting.
 //!
 //! ```text
 //!   State + ClusterView
@@ -34,14 +34,14 @@
 //!           wait
 //! ```
 //!
-//! A `Grant` allows one node to be disrupted. `run_ms` is the replicated clock for deadlines.
 //! `decide` keeps nothing between calls, so a new leader needs no recovery procedure.
 
-use super::wait_reasons::Wait;
-use super::{automatic, ca_rotation, down_hosts, handover, missing_data, no_return, wait_reasons};
-use crate::base::ids::MemberId;
-use crate::decision::{housekeeping, paused, rollback, rollout};
+use super::handover::returning_leader;
+use super::{automatic, ca_rotation, down_hosts, missing_data, no_return};
+use crate::base::ids::{MemberId, NodeName, PlanId};
+use crate::decision::{housekeeping, rollback, rollout};
 use crate::fleet::view::ClusterView;
+use crate::plans::gates::BlockedGate;
 use crate::plans::plan::{Plan, Status};
 use crate::state_machine::commands::Command;
 use crate::state_machine::state::State;
@@ -54,8 +54,27 @@ pub struct Decision {
     pub proposal: Option<Command>,
     /// The member to transfer leadership to. The new leader then makes its own decision.
     pub handoff: Option<MemberId>,
-    /// The reasons that plans are waiting.
-    pub waits: Vec<Wait>,
+    /// The reasons that plans are waiting. `advice::delays` describes them.
+    pub delays: Vec<(PlanId, Delay)>,
+}
+
+/// Why an active plan is waiting.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub enum Delay {
+    /// The node has not staged the release yet.
+    Staging(NodeName),
+    /// The node's host has not finished its current work.
+    HostWorking(NodeName),
+    /// The node is next, but these safety checks fail.
+    Blocked(NodeName, Vec<BlockedGate>),
+    /// The node did not recover, for this stored reason.
+    NeedsOperator(NodeName, String),
+    /// The node is becoming the database's primary again.
+    HandBack(NodeName),
+    /// The plan is about to roll back, or is being cancelled.
+    Stopping,
+    Paused,
 }
 
 impl Decision {
@@ -66,21 +85,24 @@ impl Decision {
         }
     }
 
-    pub fn wait(waits: Vec<Wait>) -> Self {
+    pub fn wait(delays: Vec<(PlanId, Delay)>) -> Self {
         Self {
-            waits,
+            delays,
             ..Self::default()
         }
     }
 }
 
+/// Returns whether this member leads, and its state includes the opening entry of the current term.
+/// Before that, the state may lack entries that earlier leaders committed.
+pub(crate) fn leads_open_term(state: &State, view: &ClusterView) -> bool {
+    view.is_leader && state.head.term.opened && state.head.term.number == view.term
+}
+
 /// Returns the leader's next action.
-///
-/// It acts only once the state includes the opening entry of the current term. Before that, the
-/// state may lack entries that earlier leaders committed.
 pub fn decide(state: &State, view: &ClusterView) -> Decision {
-    if !view.is_leader || !state.head.term.opened || state.head.term.number != view.term {
-        return Decision::wait(vec![wait_reasons::not_leading()]);
+    if !leads_open_term(state, view) {
+        return Decision::default();
     }
     if let Some(command) = housekeeping::revert_unwanted(state)
         .or_else(|| down_hosts::next(state, view))
@@ -88,27 +110,20 @@ pub fn decide(state: &State, view: &ClusterView) -> Decision {
     {
         return Decision::propose(command);
     }
-    let mut waits = Vec::new();
-    let has_several_plans = state.active_plans().count() > 1;
+    let mut delays = Vec::new();
     for plan in state.active_plans() {
         let decision = for_plan(state, view, plan);
         if decision.proposal.is_some() || decision.handoff.is_some() {
             return decision;
         }
-        waits.extend(decision.waits.into_iter().map(|wait| {
-            if has_several_plans {
-                wait.for_plan(plan.id)
-            } else {
-                wait
-            }
-        }));
+        delays.extend(decision.delays);
     }
     let automatic_plan = || automatic::next(state, view);
     Decision {
         proposal: ca_rotation::next(state, view)
             .or_else(automatic_plan)
             .or_else(|| housekeeping::record_reachability(state, view)),
-        ..Decision::wait(waits)
+        ..Decision::wait(delays)
     }
 }
 
@@ -130,25 +145,14 @@ fn for_plan(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
     {
         return Decision::propose(command);
     }
-    match plan.status {
-        Status::InProgress if plan.is_advancing() => match handover::pending_hand_back(state, view)
-        {
-            Some(wait) => Decision::wait(vec![wait]),
-            None => rollout::next(state, view, plan),
+    let delay = match plan.status {
+        Status::InProgress if plan.is_advancing() => match returning_leader(state, view) {
+            Some(name) => Delay::HandBack(name.clone()),
+            None => return rollout::next(state, view, plan),
         },
-        Status::InProgress => Decision::wait(vec![stopping_wait(state, plan)]),
-        Status::RollingBack => rollback::next(state, view, plan),
-        _ => Decision::wait(vec![paused::wait(state, view, plan)]),
-    }
-}
-
-/// Explains why a plan in progress starts no more nodes: it is about to roll back, or is being
-/// cancelled.
-fn stopping_wait(state: &State, plan: &Plan) -> Wait {
-    match plan.rollback_notice_until_run_ms {
-        Some(until) => {
-            wait_reasons::rollback_notice(plan).within(until.saturating_sub(state.run_ms()))
-        }
-        None => wait_reasons::cancelling(plan),
-    }
+        Status::InProgress => Delay::Stopping,
+        Status::RollingBack => return rollback::next(state, view, plan),
+        _ => Delay::Paused,
+    };
+    Decision::wait(vec![(plan.id, delay)])
 }

@@ -1,5 +1,5 @@
-//! The safety checks (gates) that the leader runs before it grants, that is allows, the update or
-//! rollback of a node.
+//! The safety checks that the leader runs before it grants the update or rollback
+//! of a node.
 //!
 //! `state_machine::gates` has the checks that every member repeats. This module adds those that
 //! need the leader's current view. Only recent health samples count. An old sample is unknown and
@@ -227,11 +227,7 @@ fn others_unsealed(
 
 /// Checks that the node's host recently reported that its database can be stopped.
 fn safe_to_stop(view: &ClusterView, node: &Node) -> Result<(), BlockedGate> {
-    match view
-        .hosts
-        .get(&node.name)
-        .and_then(|host| host.fresh_sample())
-    {
+    match view.fresh_sample(&node.name) {
         None => Err(BlockedGate::new(
             Gate::SafeToStop,
             format!("the host of {} has not reported recently", node.name),

@@ -2,19 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::group_quorum::node_of;
 use super::handover;
-use super::wait::{Wait, WaitKind};
 use crate::base::duration::Millis;
 use crate::base::text::format_names;
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host, Sample};
 use crate::plans::gates::{BlockedGate, Gate};
 use crate::plans::plan::Plan;
-use crate::state_machine::state::State;
-
-/// Two members can both report that they lead for a moment after an election.
-const LEADER_OVERLAP_MAX: Millis = Millis::seconds(10);
 
 /// Blocks an update while the group has such a problem. Restarts, rollbacks and the update of a
 /// database that is down proceed, because they may be the remedy.
@@ -36,24 +30,7 @@ pub fn check(view: &ClusterView, plan: &Plan, candidate: &Node) -> Result<(), Bl
     })
 }
 
-/// Returns the problems to show an operator.
-pub fn waits(state: &State, view: &ClusterView) -> impl Iterator<Item = Wait> {
-    let problems = [
-        ("database_clusters_differ", different_clusters(view)),
-        (
-            "database_leaders",
-            several_leaders(view, LEADER_OVERLAP_MAX),
-        ),
-        ("database_alarm", alarm(view)),
-        ("database_member_down", absent_members(state, view)),
-    ];
-    problems
-        .into_iter()
-        .filter_map(|(code, detail)| Some(Wait::new(WaitKind::NeedsPerson, code, None, detail?)))
-        .chain(handover::waits(state, view))
-}
-
-fn different_clusters(view: &ClusterView) -> Option<String> {
+pub(crate) fn different_clusters(view: &ClusterView) -> Option<String> {
     let mut clusters: BTreeMap<&String, Vec<&str>> = BTreeMap::new();
     for (name, group) in view.groups() {
         if let Some(id) = &group.cluster_id {
@@ -71,7 +48,7 @@ fn different_clusters(view: &ClusterView) -> Option<String> {
     })
 }
 
-fn several_leaders(view: &ClusterView, at_least: Millis) -> Option<String> {
+pub(crate) fn several_leaders(view: &ClusterView, at_least: Millis) -> Option<String> {
     let leaders = view.groups().filter(|(name, group)| {
         view.hosts.get(*name).is_some_and(Host::leads_database) && group.leader_for_ms >= at_least.0
     });
@@ -84,32 +61,9 @@ fn several_leaders(view: &ClusterView, at_least: Millis) -> Option<String> {
     })
 }
 
-fn alarm(view: &ClusterView) -> Option<String> {
+pub(crate) fn alarm(view: &ClusterView) -> Option<String> {
     let alarm = view.groups().find_map(|(_, group)| group.alarm.as_ref())?;
     Some(format!(
         "the database has raised an alarm: {alarm}; remove its cause, and clear it with the database's own tools"
     ))
-}
-
-/// Reports voters that are down and have no daemon. They can be told from the nodes only while every
-/// node reports its member ID.
-fn absent_members(state: &State, view: &ClusterView) -> Option<String> {
-    let members = view
-        .groups()
-        .find_map(|(_, group)| group.members.as_ref()?.as_ref().ok())?;
-    let identified = view
-        .groups()
-        .filter(|(_, group)| group.member_id.is_some())
-        .count();
-    let absent = members
-        .iter()
-        .filter(|it| it.is_voter && !it.is_caught_up && node_of(state, view, it).is_none());
-    let absent: Vec<&str> = absent.map(|it| it.name.as_str()).collect();
-    (identified == state.nodes.len() && !absent.is_empty()).then(|| {
-        format!(
-            "the database has voting members that are not caught up and have no daemon: {}; start them, or \
-             remove them with the database's own tools",
-            format_names(&absent)
-        )
-    })
 }

@@ -124,14 +124,3 @@ pub(crate) fn node_of<'a>(
         replication.is_some_and(|it| it.group.member_id.as_ref() == Some(&member.id))
     })
 }
-
-/// Warns that a group of two voters loses its quorum in any plan.
-pub(crate) fn two_voter_warning(view: &ClusterView) -> Option<String> {
-    let mut lists = view
-        .groups()
-        .filter_map(|(_, group)| group.members.as_ref()?.as_ref().ok());
-    let has_two = lists.any(|members| members.iter().filter(|it| it.is_voter).count() == 2);
-    has_two.then(|| {
-        "the database has two voting members, so it has no quorum while either restarts".to_owned()
-    })
-}

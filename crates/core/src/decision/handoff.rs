@@ -16,8 +16,8 @@ pub fn is_required(state: &State, view: &ClusterView, node: &Node) -> bool {
     gates::check_leadership_transferred(state, view.local_member, node).is_err()
 }
 
-/// Returns a caught-up voter that holds no slot (a share of the limit on unavailable nodes), and so
-/// is not being disrupted. Voters that the plan has finished or does not include are preferred.
+/// Returns a caught-up voter that holds no slot, and so is not being disrupted. Voters that the
+/// plan has finished or does not include are preferred.
 pub fn target(state: &State, view: &ClusterView, plan: &Plan) -> Option<MemberId> {
     let mut targets: Vec<(bool, &Node)> = state
         .head

@@ -2,11 +2,8 @@
 //! revert work that is no longer wanted, and detect a loss of database quorum, unhealthy nodes,
 //! missed deadlines and unreachable hosts.
 //!
-//! An *intent* is the work that the leader has assigned to a node. A *revert* returns a node to
-//! rotation on its unchanged binary. A *slot* is a node's share of the limit on how many nodes may
-//! be out of service at once. To *soak* is to stay healthy in rotation for a set time after the
-//! restart. `run_ms` is the replicated clock for deadlines, which nearly stops while the cluster
-//! has no quorum.
+//! `run_ms` is the replicated clock for deadlines, which nearly stops while the cluster has no
+//! quorum.
 
 use crate::base::duration::{Millis, format_duration};
 use crate::base::failure::Class;
@@ -214,8 +211,7 @@ fn fail_if_overdue(
                 // An operator's drain ends with the export of the secrets.
                 Some(Step::Draining) if plan.kind == Kind::Drain => deadlines.flush.0,
                 Some(Step::Verifying) => verifying_max.0.saturating_sub(deadline.0),
-                // In a hard fork (an update that restarts all nodes together), none can rejoin
-                // until the last one is verified.
+                // In a hard fork, none can rejoin until the last one is verified.
                 Some(Step::Rejoining) if plan.strategy.hard_fork => verifying_max.0,
                 _ => data_transfer_ms(plan, node, *step),
             };

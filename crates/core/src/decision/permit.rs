@@ -1,9 +1,8 @@
 //! The leader's checks before it appends a permit to the Raft log.
 //!
 //! A permit is the lease that a host requests immediately before it drains or restarts its node.
-//! The cluster may have changed since the leader chose the node, so the safety checks (gates) run
-//! again. `cache_barrier` also delays a restart until cache invalidations have reached the other
-//! members.
+//! The cluster may have changed since the leader chose the node, so the safety checks run again.
+//! `cache_barrier` also delays a restart until cache invalidations have reached the other members.
 
 use crate::base::ids::NodeName;
 use crate::base::limits::CACHE_BARRIER_MAX;

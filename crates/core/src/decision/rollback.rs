@@ -2,16 +2,9 @@
 //!
 //! A rollback has its own safety checks. A database that does not respond needs only a Raft quorum
 //! and a stable membership.
-//!
-//! A *grant* is the leader's decision to let one node be disrupted. An *intent* is the work that
-//! the leader has assigned to a node. A *revert* returns a node to rotation on its unchanged
-//! binary.
 
-use super::wait_reasons;
-use crate::decision::decide::Decision;
-use crate::decision::rollout::{
-    grant, host_working_wait, is_grant_stale, transfer_leadership, unreachable_slot_holders,
-};
+use crate::decision::decide::{Decision, Delay};
+use crate::decision::rollout::{grant, is_grant_stale, is_reachable, transfer_leadership};
 use crate::decision::{gates, handoff, order};
 use crate::fleet::intent::Goal;
 use crate::fleet::node::Node;
@@ -33,7 +26,10 @@ pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
             _ => None,
         });
     if let Some((name, why)) = stuck_node {
-        return Decision::wait(vec![wait_reasons::needs_operator(name, why)]);
+        return Decision::wait(vec![(
+            plan.id,
+            Delay::NeedsOperator(name.clone(), why.clone()),
+        )]);
     }
     let remaining: Vec<_> = plan
         .nodes
@@ -41,16 +37,15 @@ pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
         .filter(|(name, node)| needs_rollback(plan, name, node))
         .map(|(name, _)| name)
         .collect();
-    let mut waits = Vec::new();
+    let mut delays = Vec::new();
     for node in order::rollback_order(state, view, plan, &remaining) {
         if is_host_busy(state, view, node) {
-            waits.push(host_working_wait(state, view, plan, node));
+            delays.push((plan.id, Delay::HostWorking(node.name.clone())));
             continue;
         }
         let blocked = gates::for_rollback(state, view, plan, node);
         if !blocked.is_empty() {
-            waits.extend(wait_reasons::gates(plan.id, &node.name, &blocked));
-            waits.extend(unreachable_slot_holders(state, view, node));
+            delays.push((plan.id, Delay::Blocked(node.name.clone(), blocked)));
             continue;
         }
         if handoff::is_required(state, view, node) {
@@ -58,11 +53,11 @@ pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
         }
         let is_unhealthy = order::is_unhealthy(view, node);
         return Decision {
-            waits,
+            delays,
             ..Decision::propose(grant(view, plan, node, Purpose::Rollback { is_unhealthy }))
         };
     }
-    Decision::wait(waits)
+    Decision::wait(delays)
 }
 
 /// Returns whether the host must finish its current work before the node gets a rollback grant.
@@ -75,10 +70,7 @@ fn is_host_busy(state: &State, view: &ClusterView, node: &Node) -> bool {
     let Some(intent) = node.intent.as_ref().filter(|_| node.result.is_none()) else {
         return false;
     };
-    let reachable = view
-        .hosts
-        .get(&node.name)
-        .is_some_and(|host| host.fresh_sample().is_some());
+    let reachable = is_reachable(view, &node.name);
     match intent.goal {
         Goal::Rollback { .. } => !(is_grant_stale(state, view, node) && reachable),
         Goal::Update { .. } | Goal::Drain => !node.is_past_commit_point(),

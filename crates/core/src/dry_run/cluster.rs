@@ -1,8 +1,5 @@
 //! The model of Raft and the leader for the dry run, which simulates a plan without touching the
 //! cluster. While there is a quorum, every entry commits immediately.
-//!
-//! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
-//! database. A *tick* is a log entry that only advances the replicated clock.
 
 use super::host::Host;
 use super::{Fault, LEADER_OUTAGE_MS, Simulation};

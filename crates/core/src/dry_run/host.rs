@@ -1,8 +1,8 @@
 //! A host in the dry run, which simulates a plan without touching the cluster. It runs the real host
 //! state machine against a `HostModel`.
 //!
-//! The state machine requests *effects*, single operations such as stopping the database. The model
-//! completes each after a typical duration, unless the injected `Fault` makes it fail.
+//! The state machine requests effects. The model completes each after a typical duration, unless
+//! the injected `Fault` makes it fail.
 
 use std::collections::BTreeMap;
 
@@ -218,8 +218,7 @@ impl Simulation {
         })
     }
 
-    /// Applies an effect (an operation that the state machine requests) to the model, unless the
-    /// injected fault makes it fail.
+    /// Applies an effect to the model, unless the injected fault makes it fail.
     fn apply_effect(&mut self, name: &NodeName, effect: &Effect) -> Result<EffectOutput, Failure> {
         if matches!(effect, Effect::Stop { .. }) {
             self.inject_member_fault();
@@ -297,8 +296,8 @@ impl Simulation {
             _ => return None,
         };
         let work = self.hosts.get(name)?.machine.ledger.work.as_ref()?;
-        // Apart from a failed download, faults apply only once the leader has allowed (granted) the
-        // node's update.
+        // Apart from a failed download, faults apply only once the leader has granted the node's
+        // update.
         let is_affected = work.intent.grant.is_some() || self.fault == Fault::NotFetched;
         // `is_answered` means that the work has already finished.
         if !is_affected || work.is_rollback() || work.is_answered() {

@@ -190,8 +190,8 @@ fn internal_error(detail: &str) -> Refusal {
 }
 
 impl Simulation {
-    /// Copies the cluster state without its holds (operators' blocks on new updates) and approval
-    /// requirements, and creates a model host for each node.
+    /// Copies the cluster state without its holds and approval requirements, and creates a model
+    /// host for each node.
     fn new(
         state: &State,
         healthy: &BTreeMap<NodeName, bool>,

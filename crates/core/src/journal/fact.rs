@@ -1,5 +1,5 @@
-//! Every fact (audit event) that the cluster's audit journal can record. A fact states what
-//! happened, never what should happen.
+//! Every fact that the cluster's audit journal can record. A fact states what happened, never what
+//! should happen.
 //!
 //! Each entry of the `facts!` macro has the form `Name { fields } about SUBJECT => MESSAGE;`. The
 //! subject is the plan and node that the fact concerns, and the message is an optional sentence for
@@ -7,9 +7,6 @@
 //!
 //! Facts are hash-chained in their serialized form, so their stored names must not change. The
 //! names therefore differ from the usual terms in places, which the comments below explain.
-//!
-//! A *roll* is a rolling update. A *grant* lets a plan disrupt a node and gives it a *slot*, one
-//! unit of `max_unavailable`. A *generation* identifies one version of a node's desired state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -187,7 +184,7 @@ say!("{node} is labelled {}", labels.join(", "))
     /// `of` lists the holders whose holds were released.
     HoldReleased { of: Vec<String> }
         about () => say!("the hold by {} was released", of.join(" and "));
-    /// A scope (a named group of nodes) was created or changed.
+    /// A scope was created or changed.
     ScopeKept {
         scope: NodeName,
         nodes: BTreeSet<NodeName>,
@@ -235,7 +232,7 @@ say!("{node} is labelled {}", labels.join(", "))
         changes: Vec<String>,
         #[serde(default, skip_serializing_if = "std::ops::Not::not")] other_file: bool
     } about plan => say!("plan {plan} was edited: {}", changes.join(", "));
-    /// An operator overrode a safety check (gate), or withdrew the override.
+    /// An operator overrode a safety check, or withdrew the override.
     GateOverridden { plan: PlanId, gate: Gate, #[serde(default)] withdrawn: bool }
         about plan => if *withdrawn {
 say!("plan {plan}: the override of check `{gate}` was withdrawn")

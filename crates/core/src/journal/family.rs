@@ -1,4 +1,4 @@
-//! The categories by which API clients filter journal facts (audit events).
+//! The categories by which API clients filter journal facts.
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,4 @@
-//! Helpers that build the operator-facing messages of journal facts (audit events) in
-//! `journal::fact`.
+//! Helpers that build the operator-facing messages of journal facts in `journal::fact`.
 //!
 //! A roll is a rolling update, and a scope is a named group of nodes. Statuses and results arrive
 //! as strings, because facts store their names.

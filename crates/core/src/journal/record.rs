@@ -1,5 +1,5 @@
-//! Records of the cluster's audit journal. A record is one fact (audit event) with its Raft log
-//! position, timestamps, actor and reason, linked to the previous record by a hash.
+//! Records of the cluster's audit journal. A record is one fact with its Raft log position,
+//! timestamps, actor and reason, linked to the previous record by a hash.
 //!
 //! This file also has the helpers that shorten and match a record's actor.
 

@@ -25,7 +25,7 @@ pub struct Approval {
 }
 
 /// Returns the text that an approver signs. It binds the approval to the cluster, the plan and its
-/// revision, the release, and the data policy (the checks skipped and the losses accepted).
+/// revision, the release, and the data policy.
 pub fn statement(
     cluster: &str,
     plan: PlanId,

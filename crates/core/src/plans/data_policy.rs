@@ -9,9 +9,11 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::base::copy_id::CopyId;
 use crate::base::version::Cluster;
-use crate::data::OTHER_FILES;
-use crate::data::copy::CopyId;
+
+/// A pseudo data model for the files that no model claims.
+pub const OTHER_FILES: &str = "other-files";
 
 /// A pseudo data model for the writes that peers replicate to a node while it is down. Operators
 /// list it in `accept_loss` if a host cannot store those writes.
@@ -59,17 +61,26 @@ pub enum RehearsalReview {
     Settled,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidPolicy {
+    #[error("`accept_loss` takes at most {MODELS_MAX} models")]
+    TooManyModels,
+    #[error(
+        "`accept_loss` takes names of data models, such as vault or documents: up to \
+         {MODEL_NAME_MAX} lowercase letters, digits, dashes and underscores"
+    )]
+    ModelName,
+}
+
 impl DataPolicy {
     /// Validates an operator's request.
-    pub fn new(accept_loss: &[String], skip_rehearsal: bool) -> Result<Self, String> {
+    pub fn new(accept_loss: &[String], skip_rehearsal: bool) -> Result<Self, InvalidPolicy> {
         if accept_loss.len() > MODELS_MAX {
-            return Err(format!("`accept_loss` takes at most {MODELS_MAX} models"));
+            return Err(InvalidPolicy::TooManyModels);
         }
         if !accept_loss.iter().all(|model| is_model_name(model)) {
-            return Err(format!(
-                "`accept_loss` takes names of data models, such as vault or documents: up to \
-                 {MODEL_NAME_MAX} lowercase letters, digits, dashes and underscores"
-            ));
+            return Err(InvalidPolicy::ModelName);
         }
         Ok(Self {
             accept_loss: accept_loss.iter().cloned().collect(),

@@ -1,10 +1,8 @@
-//! The names of the safety checks (gates) that must pass before a node is disrupted, and
-//! `BlockedGate`, which reports a failed one. `state_machine::gates` and `decision::gates` evaluate
-//! them.
+//! The names of the safety checks that must pass before a node is disrupted, and `BlockedGate`,
+//! which reports a failed one. `state_machine::gates` and `decision::gates` evaluate them.
 //!
-//! A *slot* is one unit of the disruption budget, `max_unavailable`. A *wave* is the nodes of one
-//! zone, and `PreviousWave` waits for the earlier zones. `Membership` waits for a Raft membership
-//! change to end. A *hold* is an operator's temporary stop on all updates.
+//! `PreviousWave` waits for the earlier zones. `Membership` waits for a Raft membership change to
+//! end.
 
 use std::fmt;
 

@@ -1,10 +1,7 @@
 //! The status of one node within an update plan, and its allowed transitions.
 //!
 //! Each transition is a method of `Status`, named for its event, that returns the new status or an
-//! error. A *grant* is the leader's decision to disrupt the node, and a *permit* is the lease that
-//! its host then needs for each disruptive step. *Staging* fetches and verifies the binary, and
-//! *soaking* watches the new binary before the node counts as updated. A *revert* abandons an
-//! update before the binary is swapped.
+//! error.
 //!
 //! Fields ending in `_run_ms` use the replicated run clock, which nearly stops while the cluster
 //! has no quorum.

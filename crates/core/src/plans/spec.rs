@@ -1,5 +1,4 @@
-//! `Spec`, an operator's request for a plan (a rolling update, restart or drain), and the types
-//! that identify releases and binaries.
+//! `Spec`, an operator's request for a plan, and the types that identify releases and binaries.
 
 use std::collections::BTreeSet;
 

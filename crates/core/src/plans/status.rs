@@ -1,5 +1,4 @@
-//! The status of a plan (a rolling update, restart, drain or rollback) as a whole. The transitions
-//! are in `plans::plan`.
+//! The status of a plan as a whole. The transitions are in `plans::plan`.
 
 use std::fmt;
 

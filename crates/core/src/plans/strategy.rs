@@ -1,7 +1,5 @@
 //! The settings that control how an update plan runs: how many nodes may be down at once, the node
 //! order, timeouts and failure handling. This file also estimates how long a plan takes.
-//!
-//! A *handoff* is the Raft leadership transfer that precedes the update of the leader's node.
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};

@@ -146,7 +146,22 @@ fn unix_ms(zone: &TimeZone, day: Date, minute: u64) -> Option<u64> {
     Some(u64::try_from(instant.as_millisecond()).unwrap_or(0))
 }
 
+#[derive(Debug, thiserror::Error)]
+enum ParseError {
+    #[error("it has no {0}")]
+    Missing(&'static str),
+    #[error("`{0}` is unexpected")]
+    Unexpected(String),
+    #[error("`{0}` is not a day")]
+    Day(String),
+    #[error("`{0}` is not a time of day")]
+    Time(String),
+    #[error("`{0}` is not a known time zone")]
+    Zone(String),
+}
+
 impl FromStr for Window {
+    // The library has released this error type.
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -159,14 +174,19 @@ impl FromStr for Window {
     }
 }
 
-fn parse(text: &str) -> Result<Window, String> {
+fn parse(text: &str) -> Result<Window, ParseError> {
     let (days, rest) = text.split_at(
         text.find(|c: char| c.is_ascii_digit())
-            .ok_or("it has no time range")?,
+            .ok_or(ParseError::Missing("time range"))?,
     );
-    let (start, rest) = rest.split_once('-').ok_or("it has no end time")?;
+    let (start, rest) = rest
+        .split_once('-')
+        .ok_or(ParseError::Missing("end time"))?;
     let mut words = rest.split_whitespace().peekable();
-    let mut end = words.next().ok_or("it has no end time")?.to_owned();
+    let mut end = words
+        .next()
+        .ok_or(ParseError::Missing("end time"))?
+        .to_owned();
     end.extend(words.next_if(|word| ["am", "pm"].iter().any(|it| word.eq_ignore_ascii_case(it))));
     let window = Window {
         days: parse_days(days)?,
@@ -178,22 +198,22 @@ fn parse(text: &str) -> Result<Window, String> {
         },
         zone: parse_zone(words.next(), words.next())?,
     };
-    words
-        .next()
-        .map_or(Ok(window), |word| Err(format!("`{word}` is unexpected")))
+    words.next().map_or(Ok(window), |word| {
+        Err(ParseError::Unexpected(word.to_owned()))
+    })
 }
 
 /// Parses `daily`, or a list of days and ranges such as `mon-wed, sat`.
-fn parse_days(text: &str) -> Result<[bool; 7], String> {
+fn parse_days(text: &str) -> Result<[bool; 7], ParseError> {
     if text.trim().is_empty() {
-        return Err("it has no days".to_owned());
+        return Err(ParseError::Missing("days"));
     }
     let index_of = |name: &str| {
         let name = name.trim();
         let index = DAYS
             .iter()
             .position(|day| name.len() >= 3 && day.starts_with(name));
-        index.ok_or_else(|| format!("`{name}` is not a day"))
+        index.ok_or_else(|| ParseError::Day(name.to_owned()))
     };
     let mut days = [false; 7];
     for part in text.to_ascii_lowercase().split(',') {
@@ -211,21 +231,24 @@ fn parse_days(text: &str) -> Result<[bool; 7], String> {
 }
 
 /// Parses `14:30`, `2:30pm` or `2pm` into minutes since midnight.
-fn parse_minute(text: &str) -> Result<u64, String> {
+fn parse_minute(text: &str) -> Result<u64, ParseError> {
     let compact = text.replace(' ', "");
     let time = ["%H:%M", "%I:%M%p", "%I%p"]
         .iter()
         .find_map(|format| Time::strptime(format, &compact).ok());
-    let time = time.ok_or_else(|| format!("`{text}` is not a time of day"))?;
+    let time = time.ok_or_else(|| ParseError::Time(text.to_owned()))?;
     Ok(u64::from(time.hour().unsigned_abs()) * 60 + u64::from(time.minute().unsigned_abs()))
 }
 
-fn parse_zone(name: Option<&str>, stored_rule: Option<&str>) -> Result<Option<Box<Zone>>, String> {
+fn parse_zone(
+    name: Option<&str>,
+    stored_rule: Option<&str>,
+) -> Result<Option<Box<Zone>>, ParseError> {
     let Some(name) = name.filter(|name| stored_rule.is_some() || !name.eq_ignore_ascii_case("utc"))
     else {
         return Ok(None);
     };
-    let unknown = || format!("`{name}` is not a known time zone");
+    let unknown = || ParseError::Zone(name.to_owned());
     let (name, rule) = match stored_rule {
         Some(rule) => (name, rule),
         None => {
@@ -240,7 +263,7 @@ fn parse_zone(name: Option<&str>, stored_rule: Option<&str>) -> Result<Option<Bo
             )
         }
     };
-    TimeZone::posix(rule).map_err(|_| format!("`{rule}` is unexpected"))?;
+    TimeZone::posix(rule).map_err(|_| ParseError::Unexpected(rule.to_owned()))?;
     let (name, rule) = (name.to_owned(), rule.to_owned());
     Ok(Some(Box::new(Zone { name, rule })))
 }

@@ -3,8 +3,6 @@
 //! Releases are published with The Update Framework (TUF). The manifest is the `custom` object of
 //! the release's TUF target (TUF 1.0, section 4.5). One signature therefore covers both the
 //! manifest and the file's digest, and the manifest cannot be paired with another file.
-//!
-//! A *roll* is a rolling update. A *cohort* is a named group of clusters that opt in to a release.
 
 use semver::Version;
 use serde::{Deserialize, Serialize};
@@ -83,6 +81,17 @@ pub struct Manifest {
     pub critical: Vec<String>,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidManifest {
+    #[error(transparent)]
+    Malformed(#[from] serde_json::Error),
+    #[error(
+        "the manifest has a critical field `{0}` that this version of aegis-updates does not support; upgrade aegis-updates first"
+    )]
+    UnknownCriticalField(String),
+}
+
 impl Manifest {
     /// Merges in the previous manifest when a release is signed again, so that warnings such as
     /// `irreversible` or `revoked` are not lost by omission.
@@ -118,13 +127,11 @@ impl Manifest {
 
     /// Parses a target's `custom` object. Unknown fields are ignored unless they are listed as
     /// critical.
-    pub fn read(custom: Value) -> Result<Self, String> {
-        let manifest: Self = serde_json::from_value(custom).map_err(|error| error.to_string())?;
+    pub fn read(custom: Value) -> Result<Self, InvalidManifest> {
+        let manifest: Self = serde_json::from_value(custom)?;
         let is_unknown = |name: &&String| !KNOWN_FIELDS.contains(&name.as_str());
         match manifest.critical.iter().find(is_unknown) {
-            Some(name) => Err(format!(
-                "the manifest has a critical field `{name}` that this version of aegis-updates does not support; upgrade aegis-updates first"
-            )),
+            Some(name) => Err(InvalidManifest::UnknownCriticalField(name.clone())),
             None => Ok(manifest),
         }
     }
@@ -148,7 +155,7 @@ mod tests {
         let manifest = Manifest::read(custom(json!(["version"]))).unwrap();
         assert_eq!(manifest.version, Version::new(0, 3, 0));
         let error = Manifest::read(custom(json!(["needs"]))).unwrap_err();
-        assert!(error.contains("`needs`"), "{error}");
+        assert!(error.to_string().contains("`needs`"), "{error}");
         for bad in [
             json!(null),
             json!({}),

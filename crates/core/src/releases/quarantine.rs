@@ -1,5 +1,5 @@
-//! The records of quarantined releases, which no plan (rolling update) may install. A release is
-//! identified by the digest of its binary.
+//! The records of quarantined releases, which no plan may install. A release is identified by the
+//! digest of its binary.
 
 use std::fmt;
 

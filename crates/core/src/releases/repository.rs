@@ -3,8 +3,6 @@
 //!
 //! It holds the root that an administrator pinned and the newest metadata, byte for byte. The state
 //! machine only compares metadata versions. Each host verifies the signatures itself.
-//!
-//! A *roll* is a rolling update. A *cohort* is a named group of clusters that opt in to a release.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,9 @@
 //! Counts a plan's approvals and checks that it has enough to start.
 //!
-//! The cluster settings require a number of approvals. A scope (a named group of nodes) can also
-//! require specific approvers. Updates, named hooks and restores of database backups or
-//! data-directory copies need approval. An ordinary rollback never waits for an approver. See
-//! invariant I16 in `docs/internals/invariants.md`.
+//! The cluster settings require a number of approvals. A scope can also require specific approvers.
+//! Updates, named hooks and restores of database backups or data-directory copies need approval. An
+//! ordinary rollback never waits for an approver. See invariant I16 in
+//! `docs/internals/invariants.md`.
 
 use std::collections::BTreeSet;
 

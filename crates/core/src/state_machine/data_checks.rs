@@ -1,9 +1,8 @@
 //! The replicated side of the data checks: which policy a host applies, and what it reports.
 //!
 //! The data checks look for data that an update or rollback would lose. They include a rehearsal,
-//! which runs the release on a copy of the data during staging (fetching the release). An intent is
-//! a node's desired state. A grant lets a plan disrupt a node, and gives it a slot in the
-//! `max_unavailable` budget.
+//! which runs the release on a copy of the data during staging. An intent is a node's desired
+//! state. A grant lets a plan disrupt a node, and gives it a slot in the `max_unavailable` budget.
 
 use super::apply::Context;
 use super::refusal::Refusal;
@@ -17,8 +16,8 @@ use crate::plans::data_policy::{DataPolicy, MODEL_NAME_MAX, REVIEW_PAUSE, Rehear
 use crate::plans::plan::{Plan, Status};
 use crate::plans::progress::{self, Progress};
 
-/// The most findings (notes) kept per node. They stay in the replicated state for as long as the
-/// plan does, so their number and length are limited.
+/// The most findings kept per node. They stay in the replicated state for as long as the plan does,
+/// so their number and length are limited.
 const NOTES_MAX: usize = 16;
 const NOTE_CHARS_MAX: usize = 400;
 

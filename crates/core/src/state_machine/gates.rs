@@ -1,5 +1,5 @@
-//! The safety checks (gates) for a grant that depend only on replicated state and on the health
-//! samples recorded in the grant.
+//! The safety checks for a grant that depend only on replicated state and on the health samples
+//! recorded in the grant.
 //!
 //! A grant lets a plan disrupt one node, and gives that node a slot: one unit of the
 //! `max_unavailable` budget. The leader runs these checks before it proposes a grant, and every

@@ -1,4 +1,4 @@
-//! The checks (gates) through which an operator delays a plan: holds and update windows.
+//! The checks through which an operator delays a plan: holds and update windows.
 //!
 //! A hold blocks all plans until it is released or expires. A window limits one plan to certain
 //! hours.

@@ -1,5 +1,5 @@
 //! The operator-managed part of the cluster state: settings, plans, tokens, the trusted repository,
-//! quarantines, scopes, holds, labels and minimum cache epochs (floors).
+//! quarantines, scopes, holds, labels and minimum cache epochs.
 //!
 //! A state snapshot is a digest of these rows that a majority signs. A cluster-state backup
 //! contains the rows, and a new cluster can import them. Host reports and clocks are not included.

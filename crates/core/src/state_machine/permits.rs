@@ -4,9 +4,8 @@
 //! The leader runs these checks before it appends the request, and every member runs them again
 //! when it applies the entry.
 //!
-//! A grant is the leader's earlier decision to disrupt the node. It sets the node's intent (desired
-//! state), whose version is its generation. Invariants such as I7 are defined in
-//! `docs/internals/invariants.md`.
+//! A grant is the leader's earlier decision to disrupt the node. It sets the node's intent, whose
+//! version is its generation. Invariants such as I7 are defined in `docs/internals/invariants.md`.
 
 use super::refusal::Refusal;
 use super::state::State;

@@ -1,9 +1,9 @@
 //! Creates and starts plans, and checks whether a plan can start now. Used by every command that
 //! does either.
 //!
-//! Starting a plan gives each node an intent (desired state) with a new generation (version). A
-//! slot is one unit of the `max_unavailable` budget. A hard fork is an update whose old and new
-//! versions must never run together.
+//! Starting a plan gives each node an intent with a new generation. A slot is one unit of the
+//! `max_unavailable` budget. A hard fork is an update whose old and new versions must never run
+//! together.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -136,8 +136,8 @@ pub fn start(
     Ok(())
 }
 
-/// Gives the node a new generation with an intent to stage (fetch and verify) its target. A slot
-/// left from an earlier plan passes to this one.
+/// Gives the node a new generation with an intent to stage its target. A slot left from an earlier
+/// plan passes to this one.
 pub fn stage(state: &mut State, id: PlanId, name: &NodeName) -> Result<(), Refusal> {
     let plan = state.plan(id)?;
     let Some(target) = plan.target_of(name) else {

@@ -5,7 +5,7 @@
 //! - The cluster must still match the preview that the operator confirmed.
 //! - The identity epoch, which counts changes to the members, administrators and trusted
 //!   repository, must not have changed.
-//! - A state snapshot (a majority-signed digest of the cluster state) with database backups must be
+//! - A state snapshot with database backups must be
 //!   complete.
 //!
 //! A grant is the leader's decision to disrupt a node, and a hard fork is an update whose old and

@@ -1,4 +1,4 @@
-//! Applies the rollback preference of scopes (named groups of nodes) to plans.
+//! Applies the rollback preference of scopes to plans.
 //!
 //! The preference overrides a plan's strategy, because the owner of the nodes decides how they roll
 //! back, not the plan's creator.

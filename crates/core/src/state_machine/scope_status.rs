@@ -1,5 +1,5 @@
-//! Computes the status of a scope (a group of nodes): whether its nodes run the latest release
-//! (`Residency`), and which operation is in progress (`Transition`).
+//! Computes the status of a scope: whether its nodes run the latest release (`Residency`), and
+//! which operation is in progress (`Transition`).
 //!
 //! Both values come from the same state, so a response never combines a new value of one with an
 //! old value of the other.

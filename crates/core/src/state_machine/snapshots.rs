@@ -235,8 +235,8 @@ pub fn end(state: &mut State, context: &mut Context<'_>, snapshot: &Snapshot, st
     }
 }
 
-/// Returns the audit events (journal facts) for a completed snapshot: one that lists the members
-/// that agree on the digest, followed by one for each member that differs.
+/// Returns the audit events for a completed snapshot: one that lists the members that agree on the
+/// digest, followed by one for each member that differs.
 fn completion_facts(state: &State, snapshot: &Snapshot, digest: Digest) -> Vec<Fact> {
     let agrees = |node: &NodeName| snapshot.reported_digests.get(node) == Some(&digest);
     let (members, others): (Vec<_>, Vec<_>) =

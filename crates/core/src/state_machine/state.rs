@@ -95,7 +95,7 @@ pub struct ClusterMeta {
     #[serde(default)]
     #[serde(rename = "next_snapshot")]
     pub snapshots_proposed: u64,
-    /// The sequence number (snapshot epoch) of the newest completed state snapshot.
+    /// The sequence number of the newest completed state snapshot.
     #[serde(default)]
     pub snapshot_epoch: u64,
     /// Increases when the members, the administrators or the trusted repository change.
@@ -127,8 +127,7 @@ pub struct ClusterMeta {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "authority")]
     pub ca_rotation: Option<CaRotation>,
-    /// The operators' temporary stops (holds) on rolling updates, by holder. May include expired
-    /// ones.
+    /// The operators' temporary stops on rolling updates, by holder. May include expired ones.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub holds: BTreeMap<String, Hold>,
     /// The number of rollbacks started, by failure class. The counts only increase, even when old
@@ -183,7 +182,7 @@ pub struct Term {
     pub leader: Option<MemberId>,
     /// Whether the term's `OpenTerm` has been applied.
     pub opened: bool,
-    /// The failed leadership transfers (handoffs) in this term.
+    /// The failed leadership transfers in this term.
     pub handoff_tries: u32,
     /// Whether the leadership transfer has failed for this term. The leader's node can then be
     /// updated without one.

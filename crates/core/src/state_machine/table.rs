@@ -1,8 +1,8 @@
 //! A table of the replicated state.
 //!
-//! A table tracks which rows changed, so that only those are written, and which rows are open
-//! (unfinished), so that old rows add no work. It encodes and decodes its own rows, so a new table
-//! needs only a `Row` implementation and one line in `state!`.
+//! A table tracks which rows changed, so that only those are written, and which rows are open, so
+//! that old rows add no work. It encodes and decodes its own rows, so a new table needs only a
+//! `Row` implementation and one line in `state!`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;

@@ -1,9 +1,9 @@
-//! Changes the status of a plan (one rolling update) or of a node within it. The commands use these
-//! functions, as does `settle`, which derives the consequences of each log entry.
+//! Changes the status of a plan or of a node within it. The commands use these functions, as does
+//! `settle`, which derives the consequences of each log entry.
 //!
-//! `transition_node` and `transition_plan` change a status and record a `Fact` (an audit event) in
-//! the journal. The other functions start rollbacks, mark nodes as failed, and build the `Refusal`s
-//! for invalid transitions and stale decisions.
+//! `transition_node` and `transition_plan` change a status and record a `Fact` in the journal. The
+//! other functions start rollbacks, mark nodes as failed, and build the `Refusal`s for invalid
+//! transitions and stale decisions.
 //!
 //! `run_ms` is the replicated clock that nearly stops without a quorum. A generation is the version
 //! of a node's desired state, and a grant is the leader's decision to disrupt a node.

@@ -38,7 +38,7 @@ pub fn check_request(
     }
     let all_nodes: BTreeSet<NodeName> = state.nodes.keys().cloned().collect();
     let names = nodes.unwrap_or(&all_nodes);
-    // An observe-only node is monitored, but no operator has armed it (enabled updates on it).
+    // An observe-only node is monitored, but no operator has armed it.
     let is_observe_only =
         |name: &&NodeName| state.nodes.get(name).is_some_and(|node| node.observe_only);
     let observe_only_nodes: Vec<NodeName> = names.iter().filter(is_observe_only).cloned().collect();
@@ -50,8 +50,7 @@ pub fn check_request(
     if let Some(release) = release {
         check_upgrade_path(state, release, names)?;
     }
-    // Reject a downgrade, and drift (an installed binary that is not the running one), unless the
-    // strategy allows it.
+    // Reject a downgrade, and drift, unless the strategy allows it.
     for name in names {
         let node = state.node(name)?;
         let running = node.database.version.as_deref();

@@ -6,13 +6,13 @@
 //! `host_silent` means that a host is unreachable.
 
 use super::fixture::{Fixture, name};
+use crate::advice::attention::explain;
+use crate::advice::hosts::host_working_wait;
+use crate::advice::wait_reasons::{Wait, WaitKind, plan_detail};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::failure::Class;
 use crate::base::version::Cluster;
-use crate::decision::attention::explain;
-use crate::decision::rollout::host_working_wait;
-use crate::decision::wait_reasons::{Wait, WaitKind, plan_detail};
 use crate::fleet::view::{Liveness, Sample};
 use crate::plans::plan::{Direction, Status};
 use crate::plans::progress::{self, Step};
@@ -358,7 +358,7 @@ fn suggested_plan_allows_drift_only_if_it_includes_that_node() {
         let command = format!("aegis-updates {command}");
         let wait = Wait::new(WaitKind::NeedsPerson, "database_down", None, String::new());
         let mut waits = [wait.help("to repair it", command.clone())];
-        crate::decision::degraded::add_flags(&fixture.state, &fixture.view, &mut waits);
+        crate::advice::degraded::add_flags(&fixture.state, &fixture.view, &mut waits);
         assert_eq!(commands(&waits[0]), [command + flag]);
     }
 }

@@ -1,6 +1,6 @@
-//! Tests of automatic rolls (rolling updates) and rollbacks, and of how `explain` reports new,
-//! revoked and disputed releases. Automatic plans start only in the update window, only once, and
-//! only while every node is healthy.
+//! Tests of automatic rolls and rollbacks, and of how `explain` reports new, revoked and disputed
+//! releases. Automatic plans start only in the update window, only once, and only while every node
+//! is healthy.
 //!
 //! The tests call the leader's decision logic on an in-memory cluster state (`Fixture`). Its
 //! `repositories` table holds one release repository, under the key `()`.
@@ -8,9 +8,9 @@
 use std::collections::BTreeSet;
 
 use super::fixture::{Fixture, PLAN};
+use crate::advice::attention::explain;
 use crate::base::digest::Digest;
 use crate::base::ids::PlanId;
-use crate::decision::attention::explain;
 use crate::fleet::view::Liveness;
 use crate::journal::fact::Fact;
 use crate::plans::plan::Status;
@@ -82,7 +82,7 @@ fn automatic_roll_starts_once_inside_window() {
     assert!(!starts_roll(&fixture), "a release is attempted only once");
 }
 
-/// A release's signer can limit it to a cohort (a named group of clusters), or delay it.
+/// A release's signer can limit it to a cohort, or delay it.
 #[test]
 fn automatic_roll_follows_signer_advice() {
     let mut fixture = idle_cluster(Some("daily 00:00-00:00"));
@@ -141,7 +141,7 @@ fn older_cluster_rolls_intermediate_release_first() {
 #[test]
 fn unhealthy_nodes_or_quarantine_block_automatic_roll() {
     // Node 2 or 3 is unhealthy, unreachable or externally changed; a node may not be updated or is
-    // already out of service; the release is quarantined (blocked).
+    // already out of service; the release is quarantined.
     let faults: [fn(&mut Fixture); 6] = [
         |fixture| fixture.set_unhealthy(2, 1_000),
         |fixture| fixture.set_unreachable(3, 5_000),

@@ -3,8 +3,8 @@
 //! cluster state (`Fixture`).
 
 use super::fixture::{Fixture, name};
+use crate::advice::attention::ca_rotation_wait;
 use crate::base::digest::Digest;
-use crate::decision::ca_rotation::wait;
 use crate::fleet::ca_rotation::{CaRotation, Phase, Step};
 use crate::state_machine::commands::{AdvanceCaRotation, Command};
 
@@ -36,6 +36,6 @@ fn rotation_waits_for_unreachable_or_lagging_members() {
     fixture.host(2).ca_rotation_step = Some(previous_step);
     fixture.set_unreachable(3, 0);
     assert_eq!(fixture.decide().proposal, None);
-    let wait = wait(&fixture.state, &fixture.view).unwrap();
+    let wait = ca_rotation_wait(&fixture.state, &fixture.view).unwrap();
     assert!(wait.detail.ends_with("yet: n2, n3"), "{}", wait.detail);
 }

@@ -6,6 +6,9 @@
 use std::sync::Arc;
 
 use super::fixture::{Fixture, PLAN, name};
+use crate::advice::attention::explain;
+use crate::advice::data_advice::add_rollback_flags;
+use crate::advice::wait::{Wait, WaitKind};
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
 use crate::base::ids::PlanId;
@@ -13,9 +16,6 @@ use crate::base::version::Cluster;
 use crate::data::replication::Note;
 use crate::data::status::{LossCause, LostData};
 use crate::data::unknown::Unknown;
-use crate::decision::attention::explain;
-use crate::decision::data_advice::add_rollback_flags;
-use crate::decision::wait::{Wait, WaitKind};
 use crate::fleet::node::ReportedResult;
 use crate::fleet::observation::{Database, IntentResult};
 use crate::fleet::view::{Liveness, Sample};

@@ -1,10 +1,8 @@
 //! Tests of how the leader handles nodes that miss a deadline, stay unhealthy or become
 //! unreachable.
 //!
-//! An *intent* is the work that the leader has assigned to a node. A *permit* is a short lease that
-//! a host needs from the leader before it drains or restarts its database. `run_ms` is the
-//! replicated clock for deadlines, which nearly stops while the cluster has no quorum. In the
-//! fixture, node 2 is named `n2`, and node 1 is the leader.
+//! `run_ms` is the replicated clock for deadlines, which nearly stops while the cluster has no
+//! quorum. In the fixture, node 2 is named `n2`, and node 1 is the leader.
 
 use super::fixture::{Fixture, name};
 use crate::base::digest::Digest;

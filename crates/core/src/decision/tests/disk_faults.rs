@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::fixture::Fixture;
-use crate::decision::attention::explain;
-use crate::decision::wait_reasons::WaitKind;
+use crate::advice::attention::explain;
+use crate::advice::wait_reasons::WaitKind;
 use crate::fleet::disk::{Cause, DiskFault};
 
 #[test]

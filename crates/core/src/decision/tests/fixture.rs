@@ -1,14 +1,13 @@
 //! The fixture for tests of the leader's decisions: an in-memory cluster in which every safety
 //! check passes. An update from 1.0.0 to 1.1.0 is in progress, and every node is healthy and has
-//! downloaded (staged) the release.
+//! staged the release.
 //!
-//! A *grant* is the leader's decision to let one node be disrupted. A *slot* is a node's share of
-//! the limit on how many nodes may be out of service at once. Methods identify a node by its
-//! number.
+//! Methods identify a node by its number.
 
 use std::collections::BTreeSet;
 
 use crate::access::principal::Principal;
+use crate::advice::delays;
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::ids::{Generation, MemberId, NodeName, PlanId};
@@ -117,7 +116,8 @@ impl Fixture {
     pub fn waits(&self) -> Vec<String> {
         let decision = self.decide();
         assert_eq!(decision.proposal, None);
-        decision.waits.into_iter().map(|wait| wait.code).collect()
+        let waits = delays::waits(&self.state, &self.view, &decision);
+        waits.into_iter().map(|wait| wait.code).collect()
     }
 
     pub fn plan(&mut self) -> &mut Plan {

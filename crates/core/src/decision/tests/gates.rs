@@ -1,9 +1,6 @@
-//! Tests that each safety check (gate) of an update or a rollback blocks a grant under its own
-//! condition.
+//! Tests that each safety check of an update or a rollback blocks a grant under its own condition.
 //!
-//! A *grant* is the leader's decision to let one node be disrupted. A *slot* is a node's share of
-//! the limit on how many nodes may be out of service at once. In the in-memory fixture, node 2 is
-//! named `n2`, and node 1 is the leader.
+//! In the in-memory fixture, node 2 is named `n2`, and node 1 is the leader.
 //!
 //! A blocked check appears as the wait code `gate_NAME`. `quorum` needs a recent response from a
 //! Raft majority, `members` enough caught-up voters, `databases` enough healthy databases, and

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::fixture::{Fixture, name};
-use crate::decision::attention::explain;
+use crate::advice::attention::explain;
 use crate::fleet::group::{Group, GroupMember};
 use crate::fleet::view::{Liveness, Replication};
 

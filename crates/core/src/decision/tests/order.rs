@@ -1,11 +1,8 @@
 //! Tests of node order, leadership transfer and grant renewal. Unhealthy nodes go first, then
 //! followers, and the leader's node goes last after a transfer.
 //!
-//! A *grant* is the leader's decision to let one node be disrupted. A *slot* is a node's share of
-//! the limit on how many nodes may be out of service at once. A *handoff* is a transfer of Raft
-//! leadership. A *permit* is a short lease that a host needs from the leader before it drains or
-//! restarts its database. In the fixture, node 2 is named `n2`, and `n1` is the leader. The restart
-//! permit is the *commit point*: before it a node is reverted, and after it rolled back.
+//! In the fixture, node 2 is named `n2`, and `n1` is the leader. Before its restart permit a node
+//! is reverted, and after it rolled back.
 
 use super::fixture::{Fixture, name};
 use crate::base::ids::MemberId;

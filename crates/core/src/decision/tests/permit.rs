@@ -1,8 +1,6 @@
 //! Tests of the checks that the leader repeats when a host requests a permit for a disruptive step.
 //!
-//! A *grant* is the leader's decision to let one node be disrupted. A *permit* is a short lease
-//! that a host needs from the leader before it drains or restarts its database. A *gate* is a
-//! safety check that must pass before a node is disrupted. In the fixture, node 1 is the leader.
+//! In the fixture, node 1 is the leader.
 
 use super::fixture::{Fixture, name};
 use crate::base::limits::CACHE_BARRIER_MAX;
@@ -13,7 +11,7 @@ use crate::plans::gates::Gate;
 use crate::plans::progress::{Status, Step};
 use crate::state_machine::refusal::Refusal;
 
-/// Checks a drain permit for the node's newest assigned work (generation).
+/// Checks a drain permit for the node's newest assigned work.
 fn request_permit(fixture: &Fixture, number: u64) -> Result<(), Refusal> {
     let name = name(number);
     let permit = Permit {

@@ -1,10 +1,9 @@
-//! Tests of how the leader handles a loss of database quorum (too few databases serving), and nodes
-//! that stay unhealthy or unreachable.
+//! Tests of how the leader handles a loss of database quorum, and nodes that stay unhealthy or
+//! unreachable.
 //!
-//! In the in-memory fixture, node 2 is named `n2`, and node 1 is the leader. A *slot* is a node's
-//! share of the limit on how many nodes may be out of service at once. The *notice* is the time
-//! that an operator has to intervene before a loss of quorum rolls back every node. To *give up* on
-//! a host is to propose `HandleUnreachable`, which pauses the plan or skips the node.
+//! In the in-memory fixture, node 2 is named `n2`, and node 1 is the leader. The *notice* is the
+//! time that an operator has to intervene before a loss of quorum rolls back every node. To *give
+//! up* on a host is to propose `HandleUnreachable`, which pauses the plan or skips the node.
 
 use super::fixture::{Fixture, GRACE_MS, name};
 use crate::base::duration::Millis;

@@ -1,8 +1,8 @@
 //! Tests the advice for a binary that was replaced while its database kept running.
 
 use super::fixture::Fixture;
+use crate::advice::attention::explain;
 use crate::base::digest::Digest;
-use crate::decision::attention::explain;
 use crate::fleet::view::Liveness;
 use crate::plans::plan::Status;
 

@@ -4,9 +4,11 @@
 use std::sync::Arc;
 
 use super::fixture::{Fixture, PLAN, name};
+use crate::advice::{attention, handover};
 use crate::base::ids::PlanId;
+use crate::decision::handover::facts;
 use crate::decision::permit::check_permit;
-use crate::decision::{attention, gates, handover, order};
+use crate::decision::{gates, order};
 use crate::fleet::handover::{Handover, Standing};
 use crate::fleet::intent::{Permit, PermitKind};
 use crate::fleet::view::{Liveness, Replication};
@@ -171,10 +173,7 @@ fn node_that_was_skipped_during_its_update_does_not_lead_again() {
     ] {
         fixture.progress(3).status = status;
         let node = fixture.node(3).clone();
-        assert_eq!(
-            handover::facts(&fixture.state, &node).obstacle.is_none(),
-            may_lead
-        );
+        assert_eq!(facts(&fixture.state, &node).obstacle.is_none(), may_lead);
     }
 }
 

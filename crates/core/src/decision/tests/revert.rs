@@ -1,8 +1,6 @@
 //! Tests that a node whose work is no longer wanted is reverted before anything else is decided.
 //!
-//! A *grant* is the leader's decision to let one node be disrupted. A *revert* returns a node to
-//! rotation on its unchanged binary. It is possible only before the commit point, at which the
-//! leader permits the node's restart.
+//! It is possible only before the commit point, at which the leader permits the node's restart.
 
 use super::fixture::{Fixture, PLAN, name};
 use crate::base::ids::NodeName;

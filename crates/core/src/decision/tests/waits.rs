@@ -1,20 +1,20 @@
 //! Tests that a waiting plan reports the reason, the time left and the commands that would help.
 //!
-//! A *grant* is the leader's decision to let one node be disrupted. A *gate* is a safety check that
-//! must pass before a node is disrupted. A *slot* is a node's share of the limit on how many nodes
-//! may be out of service at once. In the fixture, node 2 is named `n2`, and node 1 is the leader.
+//! In the fixture, node 2 is named `n2`, and node 1 is the leader.
 
 use super::fixture::Fixture;
+use crate::advice::delays;
+use crate::advice::wait_reasons::{Wait, gates};
 use crate::base::ids::PlanId;
-use crate::decision::wait_reasons::{Wait, gates};
 use crate::plans::gates::{BlockedGate, Gate};
 use crate::plans::plan::{Direction, Status};
 use crate::plans::progress;
 
 fn single_wait(fixture: &Fixture) -> Wait {
     let decision = fixture.decide();
+    let waits = delays::waits(&fixture.state, &fixture.view, &decision);
     assert_eq!((decision.proposal, decision.handoff), (None, None));
-    let [wait] = decision.waits.try_into().expect("one wait");
+    let [wait] = waits.try_into().expect("one wait");
     wait
 }
 
@@ -101,7 +101,7 @@ fn waits_are_reported_alongside_a_grant() {
     fixture.progress(4).status = progress::Status::Updating { step: None };
     let decision = fixture.decide();
     assert!(decision.proposal.is_some());
-    assert_eq!(decision.waits.len(), 1, "expected a wait for n4");
+    assert_eq!(decision.delays.len(), 1, "expected a wait for n4");
     // The same holds in a rollback: `n2` is in progress while `n3` gets a grant.
     let mut rollback = Fixture::with_nodes(3);
     rollback.mark_updated([2, 3]);
@@ -116,7 +116,7 @@ fn waits_are_reported_alongside_a_grant() {
     rollback.set_unhealthy(3, 0);
     let decision = rollback.decide();
     assert!(decision.proposal.is_some());
-    assert_eq!(decision.waits.len(), 1, "expected a wait for n2");
+    assert_eq!(decision.delays.len(), 1, "expected a wait for n2");
 }
 
 /// One unreachable daemon blocks several checks, and overriding only one of them would not help.

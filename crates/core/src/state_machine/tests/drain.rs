@@ -1,8 +1,8 @@
 //! Tests drain plans, which keep a node out of rotation during host maintenance.
 //!
-//! The leader grants the drain, and the host then obtains a permit (a short lease) to perform it. A
-//! node holds a slot while it counts against `max_unavailable`. In `report_result`, `false` means
-//! that the host did not restart the database.
+//! The leader grants the drain, and the host then obtains a permit to perform it. A node holds a
+//! slot while it counts against `max_unavailable`. In `report_result`, `false` means that the host
+//! did not restart the database.
 //!
 //! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
 //! are identified by number: node 2 is `n2`, and node 1 is the leader.

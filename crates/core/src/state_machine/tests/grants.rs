@@ -1,5 +1,4 @@
-//! Tests the checks that each member repeats when it applies a grant (the leader's decision to
-//! disrupt a node) or a revert (its decision to abandon that update).
+//! Tests the checks that each member repeats when it applies a grant or a revert.
 //!
 //! A grant gives the node a slot, one unit of `max_unavailable`, and carries health samples as
 //! evidence. A generation is the version of a node's desired state. A `Gate` is a safety check, and
@@ -9,7 +8,7 @@
 //!
 //! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
 //! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
-//! starts a plan (a rolling update) whose release every node has downloaded.
+//! starts a plan whose release every node has downloaded.
 
 use crate::base::ids::MemberId;
 use crate::fleet::intent::{Goal, PermitKind};

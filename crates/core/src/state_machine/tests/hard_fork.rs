@@ -1,12 +1,12 @@
 //! Tests the barriers of a hard fork, in which two versions must never run together. All nodes stop
 //! before any starts, and all are verified before any serves. Pausing midway rolls back.
 //!
-//! A host needs a permit (a short lease) to drain, to restart and to start its database. The
-//! barriers delay those permits.
+//! A host needs a permit to drain, to restart and to start its database. The barriers delay those
+//! permits.
 //!
 //! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
 //! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
-//! starts a plan (a rolling update) whose release every node has downloaded.
+//! starts a plan whose release every node has downloaded.
 
 use crate::base::digest::Digest;
 use crate::base::failure::Class;

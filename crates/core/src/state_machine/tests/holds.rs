@@ -5,7 +5,7 @@
 //!
 //! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
 //! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
-//! starts a plan (a rolling update) whose release every node has downloaded.
+//! starts a plan whose release every node has downloaded.
 
 use crate::fleet::intent::PermitKind;
 use crate::plans::gates::Gate;

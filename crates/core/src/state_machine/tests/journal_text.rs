@@ -1,5 +1,5 @@
-//! Tests the human-readable output of the journal (the audit log, whose events are `Fact`s): one
-//! sentence per stage of an update, and recognizable actor names.
+//! Tests the human-readable output of the journal: one sentence per stage of an update, and
+//! recognizable actor names.
 //!
 //! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
 //! are identified by number: node 2 is `n2`, and node 1 is the leader.

@@ -8,7 +8,7 @@
 //!
 //! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
 //! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
-//! starts a plan (a rolling update) whose release every node has downloaded.
+//! starts a plan whose release every node has downloaded.
 
 use crate::base::failure::Class;
 use crate::base::ids::MemberId;
@@ -114,7 +114,7 @@ fn findings_require_leader_current_generation_and_active_plan() {
         not_leader
     );
     assert_eq!(cluster.rejection(2, lose_quorum()), not_leader);
-    // A finding is stale if the node's generation (the version of its desired state) has changed.
+    // A finding is stale if the node's generation has changed.
     let (fail_n2, unreachable_n3) = (fail(&cluster, 2), handle_unreachable(&cluster, 3));
     let mut newer = cluster.fork();
     for number in [2, 3] {

@@ -7,7 +7,7 @@
 //!
 //! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
 //! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
-//! starts a plan (a rolling update) whose release every node has downloaded.
+//! starts a plan whose release every node has downloaded.
 
 use std::collections::BTreeSet;
 
@@ -380,7 +380,7 @@ fn release_slot_requires_unreachable_or_powered_off_host() {
         "the binary was not swapped"
     );
     cluster.permit(2, PermitKind::Restart).unwrap();
-    // The node's generation (the version of its desired state) must advance past the old grant's.
+    // The node's generation must advance past the old grant's.
     let granted_generation = cluster.generation(2);
     cluster.apply_as_operator(release(true, false)).unwrap();
     assert!(!cluster.holds_slot(2) && cluster.generation(2) > granted_generation);
@@ -404,7 +404,7 @@ fn release_slot_requires_unreachable_or_powered_off_host() {
 }
 
 /// The node holds a slot from an earlier plan, and its download had the wrong digest. A retry must
-/// stage (download and verify) the release again before the next grant.
+/// stage the release again before the next grant.
 #[test]
 fn retry_stages_again_despite_held_slot() {
     let mut cluster = TestCluster::staging(3, Strategy::default());

@@ -5,7 +5,7 @@
 //!
 //! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
 //! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
-//! starts a plan (a rolling update) whose release every node has downloaded.
+//! starts a plan whose release every node has downloaded.
 
 use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, PlanId};
@@ -104,7 +104,7 @@ fn membership_change_or_held_slot_blocks_execute() {
     cluster
         .apply_as_operator(Command::CreatePlan(spec(Strategy::default())))
         .unwrap();
-    // Returns the safety checks (gates) that block the plan from starting.
+    // Returns the safety checks that block the plan from starting.
     let blocked = |cluster: &mut TestCluster| match cluster.apply_as_operator(execute()) {
         Err(Refusal::NotReady { blocked }) => blocked.iter().map(|blocked| blocked.gate).collect(),
         _ => Vec::new(),

@@ -7,7 +7,7 @@
 //!
 //! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
 //! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
-//! starts a plan (a rolling update) whose release every node has downloaded.
+//! starts a plan whose release every node has downloaded.
 
 use crate::base::failure::Class;
 use crate::base::ids::{PlanId, SnapshotId};
@@ -58,8 +58,8 @@ fn grants_wait_for_backups_and_failed_backup_pauses() {
             ..Strategy::default()
         },
     );
-    // Reports a node's database backup for a snapshot, and returns the safety check (gate) that
-    // then blocks the grant, the leader's decision to update `n2`.
+    // Reports a node's database backup for a snapshot, and returns the safety check that then
+    // blocks the grant, the leader's decision to update `n2`.
     let report_backup = |cluster: &mut TestCluster, snapshot, number, result| {
         let backup = RecordBackup {
             snapshot: SnapshotId(snapshot),

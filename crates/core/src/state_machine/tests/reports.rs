@@ -1,12 +1,12 @@
 //! Tests host reports: which are accepted, how they change a node's status, and which free its slot
 //! in the disruption budget.
 //!
-//! A generation is the version of a node's intent (desired state). In `report_result`, the last
-//! argument is whether the host acted on its permit to restart.
+//! A generation is the version of a node's intent. In `report_result`, the last argument is whether
+//! the host acted on its permit to restart.
 //!
 //! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
 //! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
-//! starts a plan (a rolling update) whose release every node has downloaded.
+//! starts a plan whose release every node has downloaded.
 
 use crate::base::digest::Digest;
 use crate::base::failure::Class;

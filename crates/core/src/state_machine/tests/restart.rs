@@ -33,7 +33,7 @@ fn restart_targets_each_nodes_running_binary() {
     cluster.apply_as_operator(create_restart_plan()).unwrap();
     cluster.apply_as_operator(execute()).unwrap();
     assert_eq!(cluster.plan().kind, Kind::Restart);
-    // Each node stages (prepares) its own running binary.
+    // Each node stages its own running binary.
     for number in 1..=3 {
         let rollback_target = if number == 3 {
             other_binary.clone()

@@ -1,4 +1,4 @@
-//! Tests the status of a scope (a group of nodes), which has two parts.
+//! Tests the status of a scope, which has two parts.
 //!
 //! The residency is what the nodes run: the old release (`LegacyOnly`), the new one (`TargetOnly`)
 //! or both (`Coexisting`). The transition is the operation in progress: a pending plan
@@ -6,7 +6,7 @@
 //!
 //! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
 //! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
-//! starts a plan (a rolling update) whose release every node has downloaded.
+//! starts a plan whose release every node has downloaded.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,4 @@
-//! Tests state snapshots (digests of the cluster state that a majority signs) and their write
-//! fence. Also covers cache invalidation and journal pruning.
+//! Tests state snapshots and their write fence. Also covers cache invalidation and journal pruning.
 //!
 //! The write fence blocks changes while the members compute the digest. A node holds a slot while a
 //! plan may have it out of service.
@@ -226,8 +225,7 @@ fn journal_prune_requires_exported_snapshot_hash() {
 
 #[test]
 fn automatic_snapshot_follows_configured_interval() {
-    // Returns how many identity epochs (changes to members or administrators) pass before a
-    // snapshot starts automatically.
+    // Returns how many identity epochs pass before a snapshot starts automatically.
     let epochs_until_snapshot = |every| {
         let mut cluster = TestCluster::with_nodes(3);
         let change = ChangeSettings {

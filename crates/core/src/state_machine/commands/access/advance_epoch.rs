@@ -2,8 +2,7 @@
 //!
 //! The identity epoch is a counter that normally advances when the members, administrators or
 //! trusted repository change. Advancing it aborts unfinished state snapshots. It also invalidates
-//! plans that have not disrupted a node yet, if they are irreversible or are hard forks (updates
-//! that stop every database before they start any).
+//! plans that have not disrupted a node yet, if they are irreversible or are hard forks.
 
 use serde::{Deserialize, Serialize};
 

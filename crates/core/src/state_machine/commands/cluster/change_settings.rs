@@ -28,8 +28,8 @@ pub struct ChangeSettings {
     pub voters_max: Option<usize>,
     /// The number of approvals that an update needs before it starts.
     pub approvals: Option<usize>,
-    /// The number of changes to members, administrators or trust between automatic state snapshots
-    /// (majority-signed digests of the cluster state). 0 disables them.
+    /// The number of changes to members, administrators or trust between automatic state snapshots.
+    /// 0 disables them.
     pub snapshot_every: Option<u64>,
     /// The number of voters that must approve a state snapshot, from a majority to all of them.
     /// 0 restores the default, a majority. Needs cluster version 3.

@@ -1,5 +1,4 @@
-//! Deletes a scope (a named group of nodes). Its approvers and rollback preference no longer apply
-//! to those nodes.
+//! Deletes a scope. Its approvers and rollback preference no longer apply to those nodes.
 
 use serde::{Deserialize, Serialize};
 

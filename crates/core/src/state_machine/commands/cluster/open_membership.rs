@@ -1,8 +1,8 @@
 //! Announces a change to the Raft membership. `CloseMembership` ends it.
 //!
-//! Only one change can be open, and no node gets a grant (the leader's decision to disrupt it)
-//! meanwhile. Otherwise a grant could rely on a majority that the change is about to replace. A
-//! granted node holds a slot, one unit of `max_unavailable`, until it is back in service.
+//! Only one change can be open, and no node gets a grant meanwhile. Otherwise a grant could rely on
+//! a majority that the change is about to replace. A granted node holds a slot, one unit of
+//! `max_unavailable`, until it is back in service.
 
 use serde::{Deserialize, Serialize};
 
@@ -130,7 +130,7 @@ fn check_not_last_voter(state: &State, member: MemberId) -> Result<(), Refusal> 
     Ok(())
 }
 
-/// Describes the change for the journal (the audit log).
+/// Describes the change for the journal.
 fn describe(state: &State, change: &Change) -> String {
     match change {
         Change::Add { member } => match state.node_of_member(*member) {

@@ -84,7 +84,7 @@ mod tests {
     use crate::state_machine::submission::Position;
 
     /// Runs `action` with the context of an arbitrary log entry. Returns its result and the journal
-    /// events (facts) that it recorded.
+    /// events that it recorded.
     fn with_context<T>(action: impl FnOnce(&mut Context<'_>) -> T) -> (T, Vec<Fact>) {
         let actor = Principal::Member {
             member: MemberId(1),

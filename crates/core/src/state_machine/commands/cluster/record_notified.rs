@@ -1,5 +1,5 @@
-//! Records how far into the journal (the audit log) the leader has sent notifications, so that the
-//! next leader continues from there.
+//! Records how far into the journal the leader has sent notifications, so that the next leader
+//! continues from there.
 
 use serde::{Deserialize, Serialize};
 

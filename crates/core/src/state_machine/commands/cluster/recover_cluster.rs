@@ -1,8 +1,7 @@
 //! The first command after recovery from a single surviving member.
 //!
-//! It starts a new incarnation of the cluster. Generations (the per-node fencing tokens) of that
-//! incarnation are newer than any that the lost members may have issued, so hosts do not reject
-//! them as stale.
+//! It starts a new incarnation of the cluster. Generations of that incarnation are newer than any
+//! that the lost members may have issued, so hosts do not reject them as stale.
 
 use serde::{Deserialize, Serialize};
 

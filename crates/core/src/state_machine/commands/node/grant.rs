@@ -1,9 +1,8 @@
 //! Applies a grant: the leader's decision to update, drain or roll back one node.
 //!
-//! A grant gives the node a slot (one unit of the `max_unavailable` budget) and a new intent (its
-//! desired state) with the next generation (the intent's version). Other entries can commit between
-//! the leader's decision and the grant, so every member repeats the safety checks in `gates`.
-//! Otherwise a delayed grant could take down one database too many.
+//! A grant gives the node a slot and a new intent with the next generation. Other entries can
+//! commit between the leader's decision and the grant, so every member repeats the safety checks in
+//! `gates`. Otherwise a delayed grant could take down one database too many.
 //!
 //! A node's commit point is the permit to restart it, after which only a rollback undoes the
 //! update. `run_ms` is the replicated clock that nearly stops without a quorum.

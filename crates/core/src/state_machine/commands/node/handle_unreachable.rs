@@ -20,7 +20,7 @@ use crate::state_machine::transitions::{
 pub struct HandleUnreachable {
     pub plan: PlanId,
     pub node: NodeName,
-    /// The node's generation (the version of its desired state) when the leader decided.
+    /// The node's generation when the leader decided.
     #[serde(rename = "after")]
     pub expected_generation: Generation,
 }

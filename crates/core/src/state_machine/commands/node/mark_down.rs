@@ -1,7 +1,7 @@
 //! Marks a host as down until further notice, and removes that mark.
 //!
-//! The mark frees the node's slot (its unit of `max_unavailable`) and relaxes no safety check.
-//! `decision::down_hosts` decides what follows from it.
+//! The mark frees the node's slot and relaxes no safety check. `decision::down_hosts` decides what
+//! follows from it.
 
 use serde::{Deserialize, Serialize};
 

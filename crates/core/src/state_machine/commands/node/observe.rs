@@ -3,8 +3,7 @@
 //!
 //! An intent is the node's desired state, and its generation is a fencing token. Reports for an
 //! older generation are rejected, except for notices, so a delayed report cannot complete newer
-//! work. Only the result for the newest generation frees the node's slot (its unit of
-//! `max_unavailable`) without an operator.
+//! work. Only the result for the newest generation frees the node's slot without an operator.
 //!
 //! A grant is the leader's decision to disrupt the node; a host returns it if it cannot proceed.
 //! Staging fetches and verifies the binary. Invariants such as I10 are defined in

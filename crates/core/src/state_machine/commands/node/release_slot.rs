@@ -1,8 +1,8 @@
 //! Frees the slot of a node whose host is unreachable, at an operator's request.
 //!
 //! A slot is one unit of the `max_unavailable` budget, and normally only the host's own report
-//! frees it. If the host holds a permit (a lease for a disruptive step), it may be stopping its
-//! database right now. The operator must then confirm that the host is powered off.
+//! frees it. If the host holds a permit, it may be stopping its database right now. The operator
+//! must then confirm that the host is powered off.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,8 +17,7 @@ use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 use crate::state_machine::transitions::transition_node;
 
-/// Also increments the node's generation (the version of its desired state), so that a host that
-/// returns abandons its old work.
+/// Also increments the node's generation, so that a host that returns abandons its old work.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseSlot {
     pub node: NodeName,

@@ -1,8 +1,8 @@
 //! Retries a node that failed or was skipped, unless its host was permitted to restart it and has
 //! not reported the result.
 //!
-//! The node normally stages (fetches and verifies) the binary again. An intent is the node's
-//! desired state, and a slot is its unit of the `max_unavailable` budget.
+//! The node normally stages the binary again. An intent is the node's desired state, and a slot is
+//! its unit of the `max_unavailable` budget.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,4 @@
-//! Withdraws a grant (the leader's decision to disrupt a node) before the node's commit point,
-//! which is the permit to restart it.
+//! Withdraws a grant before the node's commit point, which is the permit to restart it.
 //!
 //! After that point the binary may have been swapped, so a revert could report the node as
 //! unchanged when it is not. Only a rollback undoes the update then. An intent is the node's

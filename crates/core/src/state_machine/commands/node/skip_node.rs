@@ -1,8 +1,8 @@
 //! Skips a node, so that the plan continues without it.
 //!
-//! The node keeps any slot (unit of `max_unavailable`) until its host reports, because its database
-//! may be down. A hard fork is an update whose old and new versions must never run together, so it
-//! can skip a node only during a rollback.
+//! The node keeps any slot until its host reports, because its database may be down. A hard fork is
+//! an update whose old and new versions must never run together, so it can skip a node only during
+//! a rollback.
 
 use serde::{Deserialize, Serialize};
 

@@ -54,8 +54,8 @@ impl Apply for ApprovePlan {
                 given: self.revision,
             });
         }
-        // Check that the caller may approve this plan. A scope (a named group of nodes) can
-        // restrict that to its own approvers.
+        // Check that the caller may approve this plan. A scope can restrict that to its own
+        // approvers.
         let reject = |why: &str| {
             Err(Refusal::NotAnApprover {
                 why: why.to_owned(),

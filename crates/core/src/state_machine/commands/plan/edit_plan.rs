@@ -1,7 +1,7 @@
 //! Edits the timeouts of a plan that has not ended, or corrects the URL or digest of its release.
 //!
-//! New timeouts also apply to nodes that are in progress, through their intents (desired states). A
-//! new source restarts staging, the step in which hosts fetch and verify the release.
+//! New timeouts also apply to nodes that are in progress, through their intents. A new source
+//! restarts staging, the step in which hosts fetch and verify the release.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Disables one safety check (gate) for one plan, or enables it again.
+//! Disables one safety check for one plan, or enables it again.
 //!
 //! The checks that protect quorum and database availability cannot be overridden, so an override
 //! cannot cause an outage.

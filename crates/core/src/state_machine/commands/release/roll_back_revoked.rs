@@ -1,8 +1,8 @@
 //! Automatically rolls back a release that was revoked after it was installed.
 //!
-//! The rollback starts immediately if the node's scope (a named group of nodes) prefers automatic
-//! rollbacks, and never if it prefers manual ones. Otherwise it waits for the window for automatic
-//! updates. Without such a window, it is left to an operator.
+//! The rollback starts immediately if the node's scope prefers automatic rollbacks, and never if it
+//! prefers manual ones. Otherwise it waits for the window for automatic updates. Without such a
+//! window, it is left to an operator.
 
 use std::collections::BTreeSet;
 
@@ -141,7 +141,7 @@ fn eligible_nodes(state: &State, plan: &Plan) -> Vec<NodeName> {
 }
 
 /// Returns when the node rolls back, or `None` if it needs an operator. All nodes of a hard fork
-/// (an update whose old and new versions must never run together) get the same result.
+/// get the same result.
 fn timing<'a>(state: &'a State, plan: &Plan, node: &NodeName) -> Option<RollbackTiming<'a>> {
     let is_selected = |name: &NodeName| {
         name == node || (plan.strategy.hard_fork && plan.nodes.contains_key(name))

@@ -1,5 +1,5 @@
-//! Automatic updates: the leader rolls (starts a rolling update to) the newest signed release, if
-//! an administrator has enabled this with `ScheduleRolls`.
+//! Automatic updates: the leader rolls the newest signed release, if an administrator has enabled
+//! this with `ScheduleRolls`.
 //!
 //! The command creates and starts an ordinary plan in one entry. The functions below it determine
 //! which release is due, and why one is not.

@@ -19,8 +19,8 @@ use crate::state_machine::validation::check_window;
 pub struct ScheduleRolls {
     /// The window for automatic updates. `None` disables them.
     pub window: Option<Window>,
-    /// The cohorts that this cluster belongs to. A publisher can limit a release to a cohort (a
-    /// named group of clusters), and only those clusters install it automatically.
+    /// The cohorts that this cluster belongs to. A publisher can limit a release to a cohort, and
+    /// only those clusters install it automatically.
     #[serde(default)]
     pub cohorts: BTreeSet<String>,
 }

@@ -52,8 +52,8 @@ impl Apply for UpdateMetadata {
     }
 }
 
-/// Returns the audit events (journal facts) for what `newer` adds: releases that are newer than all
-/// known ones, and disputes, in which an independent builder produced a different binary.
+/// Returns the audit events for what `newer` adds: releases that are newer than all known ones, and
+/// disputes, in which an independent builder produced a different binary.
 pub(crate) fn change_facts(current: &Metadata, newer: &Metadata) -> Vec<Fact> {
     let is_new = |release: &&Release| {
         current

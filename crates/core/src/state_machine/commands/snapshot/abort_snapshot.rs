@@ -1,5 +1,5 @@
-//! Aborts a state snapshot (a majority-signed digest of the cluster state) at an operator's
-//! request. This lifts its write fence, which blocks changes while the members compute the digest.
+//! Aborts a state snapshot at an operator's request. This lifts its write fence, which blocks
+//! changes while the members compute the digest.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,9 +1,8 @@
 //! Lets members delete the journal records that have been exported.
 //!
-//! The journal is a hash chain. The export must contain the chain hash at which a state snapshot (a
-//! majority-signed digest of the cluster state) completed. This proves that the export is complete,
-//! so no record is deleted without a copy. The hash is kept, and later records remain chained to
-//! it.
+//! The journal is a hash chain. The export must contain the chain hash at which a state snapshot
+//! completed. This proves that the export is complete, so no record is deleted without a copy. The
+//! hash is kept, and later records remain chained to it.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,5 @@
-//! Records the result of a database backup that a state snapshot (a majority-signed digest of the
-//! cluster state) requested. A failed backup aborts the snapshot.
+//! Records the result of a database backup that a state snapshot requested. A failed backup aborts
+//! the snapshot.
 
 use serde::{Deserialize, Serialize};
 

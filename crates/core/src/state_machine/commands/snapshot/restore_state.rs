@@ -17,8 +17,8 @@ use crate::state_machine::state::{Reply, State};
 pub struct RestoreState {
     /// The ID of the cluster that wrote the backup.
     pub cluster: String,
-    /// The sequence number (epoch) of the state snapshot, a majority-signed digest, that certifies
-    /// the rows.
+    /// The sequence number of the state snapshot, a majority-signed digest, that certifies the
+    /// rows.
     pub epoch: u64,
     /// The backup's rows, as stored key and encoded value.
     pub rows: Vec<(String, Base64)>,

@@ -6,8 +6,6 @@
 //! | Data is *lost*: no operator accepted that | The node's row | `node acknowledge-loss` |
 //! | A loss is *pending* | The host's health sample | The host's report, which makes it lost |
 //! | A host refused a rollback | The host's health sample | A rollback with the flags that it needs |
-//!
-//! A *slot* is a node's share of the limit on how many nodes may be out of service at once.
 
 use std::collections::BTreeSet;
 
@@ -232,7 +230,7 @@ fn accept_loss(state: &State, view: &ClusterView, name: &NodeName) -> Vec<Help> 
 
 /// Adds to each suggested rollback the flags without which a host refused the last one. A rollback
 /// that loses data is listed after the remedies that lose nothing.
-pub(super) fn add_rollback_flags(view: &ClusterView, waits: &mut [Wait]) {
+pub(crate) fn add_rollback_flags(view: &ClusterView, waits: &mut [Wait]) {
     let hosts = view.hosts.iter();
     let statuses: Vec<(&NodeName, &DataStatus)> = hosts
         .filter_map(|(name, host)| Some((name, &host.fresh_sample()?.remarks.data)))
@@ -311,5 +309,5 @@ fn join_models<'a>(models: impl IntoIterator<Item = &'a String>, separator: &str
 }
 
 fn sample<'a>(view: &'a ClusterView, name: &NodeName) -> Option<&'a Sample> {
-    view.hosts.get(name)?.fresh_sample()
+    view.fresh_sample(name)
 }

@@ -1,6 +1,6 @@
 //! The text of the conditions that delay a plan or need an operator.
 //!
-//! Most functions build a `Wait`, and the other modules of `decision` determine when each applies.
+//! Most functions build a `Wait`, and the other modules of `advice` determine when each applies.
 //! The helpers at the end describe plans and versions. `WaitKind::Passing` clears automatically,
 //! `NeedsPerson` needs an operator, and `Offer` is informational. `then` sets what happens next,
 //! and `help` adds a suggested command.
@@ -173,25 +173,20 @@ pub fn outdated(node: &NodeName) -> Wait {
     let detail = format!(
         "{node} was restored from an older copy and must rejoin the cluster. The state shown here is stale. Its database keeps running"
     );
-    Wait::new(
-        WaitKind::NeedsPerson,
-        "outdated_member",
-        Some(node.to_string()),
-        detail,
-    )
-    .help(
-        "only if `status` on an intact voter advises it, there, with every daemon stopped",
-        "aegis-updates cluster recover",
-    )
-    .help(
-        "on a host that has a quorum",
-        format!("aegis-updates cluster remove {node}"),
-    )
-    .help("then, there", JOIN_TOKEN_COMMAND)
-    .help(
-        "finally, on this host, with its daemon stopped",
-        "aegis-updates cluster join --join-token-file FILE",
-    )
+    Wait::needs_operator("outdated_member", node, detail)
+        .help(
+            "only if `status` on an intact voter advises it, there, with every daemon stopped",
+            "aegis-updates cluster recover",
+        )
+        .help(
+            "on a host that has a quorum",
+            format!("aegis-updates cluster remove {node}"),
+        )
+        .help("then, there", JOIN_TOKEN_COMMAND)
+        .help(
+            "finally, on this host, with its daemon stopped",
+            "aegis-updates cluster join --join-token-file FILE",
+        )
 }
 
 /// The queried member was removed from the cluster.
@@ -345,12 +340,7 @@ pub(crate) fn rollback_failed(plan: &Plan) -> Option<Wait> {
     let overall = plan_detail(plan).filter(|_| is_rollback);
     let detail =
         on_node.or_else(|| overall.map(|why| format!("the rollback ({id}) failed: {why}")))?;
-    Some(Wait::new(
-        WaitKind::Offer,
-        ROLLBACK_FAILED,
-        Some(id.to_string()),
-        detail,
-    ))
+    Some(Wait::offer(ROLLBACK_FAILED, &id, detail))
 }
 
 pub fn needs_operator(node: &NodeName, why: &str) -> Wait {
@@ -375,17 +365,15 @@ pub fn not_approved(plan: PlanId, needed: usize, approvers: &[String], missing: 
             approvers.join(" and ")
         )
     };
-    let subject = Some(plan.to_string());
     let approve = format!("aegis-updates plan approve {plan} --key FILE --token-file FILE");
-    Wait::new(WaitKind::Offer, "not_approved", subject, detail)
+    Wait::offer("not_approved", &plan, detail)
         .help("to approve it", approve)
         .help("to cancel it", format!("aegis-updates plan cancel {plan}"))
 }
 
 pub fn not_executed(plan: PlanId) -> Wait {
     let detail = format!("{plan} was created but has not been started");
-    let subject = Some(plan.to_string());
-    Wait::new(WaitKind::Offer, "not_executed", subject, detail)
+    Wait::offer("not_executed", &plan, detail)
         .then("the plan expires unless it is started")
         .help("to start it", format!("aegis-updates plan execute {plan}"))
         .help("to cancel it", format!("aegis-updates plan cancel {plan}"))
@@ -394,21 +382,15 @@ pub fn not_executed(plan: PlanId) -> Wait {
 /// `plan execute` would be rejected with `refusal`.
 pub(crate) fn cannot_start(plan: PlanId, refusal: &Refusal) -> Wait {
     let detail = format!("{plan} cannot be started: {refusal}");
-    Wait::new(
-        WaitKind::Offer,
-        "not_executed",
-        Some(plan.to_string()),
-        detail,
-    )
-    .then(refusal.remedy())
-    .help("to cancel it", format!("aegis-updates plan cancel {plan}"))
+    Wait::offer("not_executed", &plan, detail)
+        .then(refusal.remedy())
+        .help("to cancel it", format!("aegis-updates plan cancel {plan}"))
 }
 
 /// A pending plan cannot start until another plan ends.
 pub(crate) fn queued_behind(plan: PlanId, active_plan: PlanId) -> Wait {
     let detail = format!("{plan} was created and can be started after {active_plan} ends");
-    let subject = Some(plan.to_string());
-    Wait::new(WaitKind::Offer, "not_executed", subject, detail)
+    Wait::offer("not_executed", &plan, detail)
         .then("it does not start automatically")
         .help("to wait", format!("aegis-updates watch {active_plan}"))
         .help("afterwards", format!("aegis-updates plan execute {plan}"))
@@ -472,8 +454,8 @@ pub fn out_of_rotation(node: &NodeName) -> Wait {
         .then("its daemon returns it to rotation automatically")
 }
 
-/// `versions` describes which nodes run which version. `differs_by_scope` is set if each scope (a
-/// named group of nodes) runs one version, which is taken to be deliberate.
+/// `versions` describes which nodes run which version. `differs_by_scope` is set if each scope runs
+/// one version, which is taken to be deliberate.
 pub(crate) fn mixed_versions(versions: &str, differs_by_scope: bool) -> Wait {
     let (kind, detail) = if differs_by_scope {
         (

@@ -6,9 +6,7 @@
 //! the suggested commands must lead to one version on all nodes. The simulation tests run them to
 //! verify that.
 //!
-//! A *gate* is a safety check, and a *slot* is a share of the limit on unavailable nodes. An
-//! irreversible plan passes its *point of no return* when its first node may restart. A wait of
-//! kind `Offer` is informational and needs no action.
+//! A wait of kind `Offer` is informational and needs no action.
 
 mod nodes;
 mod releases;
@@ -19,15 +17,17 @@ use std::collections::BTreeSet;
 use self::nodes::{changed_settings, node_wait, observe_only_wait, settings_wait};
 use self::releases::{disputed_release_waits, new_release_wait, revoked_release_waits};
 use self::versions::{failed_rollback_wait, mixed_versions_wait};
-use super::decide::decide;
-use super::rollout::{is_reachable, unreachable_wait};
+use super::hosts::unreachable_wait;
 use super::wait_reasons::{Help, Wait, WaitKind};
 use super::{
-    ca_rotation, data_advice, degraded, down_hosts, group_problems, group_quorum, outage, paused,
-    replaced_binaries, wait_reasons,
+    data_advice, degraded, delays, down_hosts, group_problems, outage, paused, replaced_binaries,
+    wait_reasons,
 };
 use crate::base::ids::{NodeName, PlanId};
 use crate::base::text::format_names;
+use crate::decision::ca_rotation::lagging_members;
+use crate::decision::decide::decide;
+use crate::decision::rollout::is_reachable;
 use crate::fleet::node::Node;
 use crate::fleet::view::ClusterView;
 use crate::plans::gates::Gate;
@@ -45,12 +45,13 @@ use crate::state_machine::{approvals, hold_gates, preconditions, quarantine, val
 
 /// Returns everything that the cluster is waiting for or that needs an operator, most urgent first.
 pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
-    let mut waits = deduplicate_waits(state, view, decide(state, view).waits);
+    let waits = delays::waits(state, view, &decide(state, view));
+    let mut waits = deduplicate_waits(state, view, waits);
     // Only the leader has the health samples that the rest depends on.
     if !view.is_leader {
         return waits;
     }
-    // `decide` returns no waits while it has a command to propose, but the plan stays paused.
+    // `decide` returns no delays while it has a command to propose, but the plan stays paused.
     if waits.is_empty() {
         let is_paused = |plan: &&Plan| matches!(plan.status, Status::Paused { .. });
         let plans = state.active_plans().filter(is_paused);
@@ -76,7 +77,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     waits.splice(0..0, super::disk_faults::waits(state, view));
     // Add cluster-wide conditions.
     waits.extend(group_problems::waits(state, view));
-    waits.extend(ca_rotation::wait(state, view));
+    waits.extend(ca_rotation_wait(state, view));
     waits.extend(state.snapshots.open().filter_map(backup_wait));
     waits.extend(diverged_state_waits(state));
     waits.extend(revoked_release_waits(state, view));
@@ -275,12 +276,7 @@ pub fn check_pending_plan(state: &State, plan: &Plan) -> Result<(), Refusal> {
 pub fn pending_plan_wait(state: &State, plan: &Plan) -> Wait {
     if let Err(refusal) = preconditions::check_identity_epoch(state, plan) {
         let cancel = format!("aegis-updates plan cancel {}", plan.id);
-        let wait = Wait::new(
-            WaitKind::Offer,
-            refusal.code(),
-            Some(plan.id.to_string()),
-            refusal.to_string(),
-        );
+        let wait = Wait::offer(refusal.code(), &plan.id, refusal.to_string());
         return wait.help("to cancel it, so that you can create a new plan", cancel);
     }
     if let Err(refusal) = check_pending_plan(state, plan) {
@@ -329,7 +325,7 @@ pub fn start_warnings(state: &State, view: &ClusterView) -> Vec<String> {
         .map(|(name, changes)| format!("{name} will restart with changed settings: {changes}"));
     let warnings = approval_warning.into_iter().chain(node_waits);
     warnings
-        .chain(group_quorum::two_voter_warning(view))
+        .chain(group_problems::two_voter_warning(view))
         .chain(settings)
         .collect()
 }
@@ -365,4 +361,11 @@ fn two_node_wait(state: &State) -> Option<Wait> {
     let voter = state.node_of_member(*voters.next()?)?;
     let is_sole_voter = state.nodes.len() == 2 && voters.next().is_none();
     is_sole_voter.then(|| wait_reasons::two_nodes(voter.name.as_str()))
+}
+
+/// Describes a CA rotation in progress, naming the members that it is waiting for.
+pub(crate) fn ca_rotation_wait(state: &State, view: &ClusterView) -> Option<Wait> {
+    let step = state.head.ca_rotation.as_ref()?.step;
+    let lagging = lagging_members(state, view, step);
+    Some(wait_reasons::ca_rotation(step.phase, &lagging))
 }

@@ -2,10 +2,6 @@
 //!
 //! If the plan would pause again immediately, the suggestions address the obstacle instead of
 //! offering to resume.
-//!
-//! A *slot* is a node's share of the limit on how many nodes may be out of service at once. An
-//! irreversible plan passes its *point of no return* when its first node may restart, and cannot be
-//! rolled back afterwards.
 
 use super::wait_reasons;
 use super::wait_reasons::{Wait, describe_plan, target_versions};
@@ -13,7 +9,7 @@ use crate::base::ids::NodeName;
 use crate::base::limits::HEALTH_AGE_MAX;
 use crate::base::quorum_math::majority;
 use crate::fleet::node::Node;
-use crate::fleet::view::{ClusterView, Host};
+use crate::fleet::view::ClusterView;
 use crate::journal::messages::explain_code;
 use crate::plans::gates::Gate;
 use crate::plans::plan::{Direction, Plan, Status as PlanStatus};
@@ -42,7 +38,7 @@ pub fn wait(state: &State, view: &ClusterView, plan: &Plan) -> Wait {
             status,
             Some(Status::Updating { .. } | Status::RollingBack { .. })
         );
-        let fresh_sample = view.hosts.get(&node.name).and_then(Host::fresh_sample);
+        let fresh_sample = view.fresh_sample(&node.name);
         let is_unhealthy = fresh_sample.is_some_and(|sample| !sample.healthy);
         let holds_slot = fresh_sample.is_some() && node.slot.is_some();
         matches!(status, Some(Status::Failed { .. }))

@@ -1,11 +1,11 @@
 //! Reports the two conditions that must never look like normal progress: no node is serving, or a
 //! plan is stuck behind a dead host.
 
-use super::rollout::is_reachable;
 use super::wait_reasons::{Wait, WaitKind};
 use crate::base::ids::NodeName;
 use crate::base::limits::{HEALTH_AGE_MAX, STUCK_AFTER};
 use crate::base::text::format_names;
+use crate::decision::rollout::is_reachable;
 use crate::fleet::node::Node;
 use crate::fleet::view::ClusterView;
 use crate::state_machine::state::State;

@@ -1,5 +1,5 @@
 //! `Wait`, the structured description of a condition that delays a plan or needs an operator.
-//! `decision::wait_reasons` builds the individual ones.
+//! `advice::wait_reasons` builds the individual ones.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -85,6 +85,11 @@ impl Wait {
     pub fn needs_operator(code: &str, subject: &impl ToString, detail: impl Into<String>) -> Self {
         let subject = Some(subject.to_string());
         Self::new(WaitKind::NeedsPerson, code, subject, detail)
+    }
+
+    /// Creates a condition on which an operator can act, but does not have to.
+    pub fn offer(code: &str, subject: &impl ToString, detail: impl Into<String>) -> Self {
+        Self::new(WaitKind::Offer, code, Some(subject.to_string()), detail)
     }
 
     /// Attributes the condition to `plan`, for use when several plans are active.

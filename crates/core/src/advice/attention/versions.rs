@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::advice::wait_reasons::{Wait, WaitKind};
+use crate::advice::{mixed_versions, wait_reasons};
 use crate::base::digest::Digest;
 use crate::base::ids::NodeName;
 use crate::base::text::format_names;
-use crate::decision::wait_reasons::{Wait, WaitKind};
-use crate::decision::{mixed_versions, wait_reasons};
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host};
 use crate::plans::plan::{Plan, Status};
@@ -155,7 +155,7 @@ pub(super) fn running_digests<'a>(
     view: &ClusterView,
 ) -> BTreeMap<&'a NodeName, Digest> {
     let running_digest = |node: &'a Node| {
-        let sample = view.hosts.get(&node.name).and_then(Host::fresh_sample);
+        let sample = view.fresh_sample(&node.name);
         let running = sample.and_then(|sample| sample.digest);
         let reported = || node.database.digest.or(node.database.installed);
         Some((&node.name, running.or_else(reported)?))

@@ -1,10 +1,11 @@
 //! Reports releases that are revoked, disputed or newly available.
 
 use super::versions::running_digests;
+use crate::advice::wait_reasons::Wait;
+use crate::advice::{mixed_versions, wait_reasons};
 use crate::base::digest::Digest;
 use crate::base::ids::NodeName;
-use crate::decision::wait_reasons::Wait;
-use crate::decision::{automatic, mixed_versions, wait_reasons};
+use crate::decision::automatic;
 use crate::fleet::node::Node;
 use crate::fleet::view::ClusterView;
 use crate::plans::version;

@@ -1,8 +1,6 @@
 //! Adds the flags without which a suggested `roll` or `restart` would be rejected or blocked,
 //! because the cluster has a single node, several nodes are out of service, or a node does not run
 //! its installed binary.
-//!
-//! A *slot* is a node's share of the limit on how many nodes may be out of service at once.
 
 use super::wait::{ROLL_FORWARD_COMMAND, Wait, WaitKind};
 use crate::base::quorum_math::majority;

@@ -1,11 +1,11 @@
 //! Reports the problems of single nodes, such as an unreachable daemon or an unhealthy database.
 
 use super::versions::running_digests;
+use crate::advice::wait_reasons::{Help, Wait};
+use crate::advice::{degraded, down_hosts, mixed_versions, wait_reasons};
 use crate::base::ids::NodeName;
 use crate::base::limits::{HEALTH_AGE_MAX, STUCK_AFTER};
 use crate::data::status::DataStatus;
-use crate::decision::wait_reasons::{Help, Wait};
-use crate::decision::{degraded, down_hosts, mixed_versions, wait_reasons};
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host, Liveness, Sample};
 use crate::plans::spec::Release;
@@ -142,12 +142,12 @@ pub(super) fn changed_settings<'a>(
     view: &'a ClusterView,
 ) -> impl Iterator<Item = (&'a NodeName, &'a str)> {
     state.nodes.keys().filter_map(|name| {
-        let sample = view.hosts.get(name).and_then(Host::fresh_sample)?;
+        let sample = view.fresh_sample(name)?;
         Some((name, sample.remarks.pending_changes.as_deref()?))
     })
 }
 
-/// Reports nodes that no plan may change, because an operator has not enabled (armed) them yet.
+/// Reports nodes that no plan may change, because an operator has not armed them yet.
 pub(super) fn observe_only_wait(state: &State) -> Option<Wait> {
     let unarmed_nodes = state.nodes.values().filter(|node| node.observe_only);
     let names: Vec<&str> = unarmed_nodes.map(|node| node.name.as_str()).collect();

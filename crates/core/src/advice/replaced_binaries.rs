@@ -11,7 +11,7 @@ use crate::base::digest::Digest;
 use crate::base::ids::NodeName;
 use crate::base::text::format_names;
 use crate::fleet::node::Node;
-use crate::fleet::view::{ClusterView, Host};
+use crate::fleet::view::ClusterView;
 use crate::state_machine::restart::version_of;
 use crate::state_machine::state::State;
 
@@ -53,7 +53,7 @@ pub(super) fn add_advice(state: &State, view: &ClusterView, waits: &mut Vec<Wait
 fn add_host_problems(view: &ClusterView, waits: &mut [Wait]) {
     let problem_of = |subject: &str| {
         let name: NodeName = subject.parse().ok()?;
-        let sample = view.hosts.get(&name)?.fresh_sample()?;
+        let sample = view.fresh_sample(&name)?;
         sample.remarks.problem.clone()
     };
     for wait in waits.iter_mut().filter(|wait| wait.code == "drifted") {
@@ -83,7 +83,7 @@ fn roll_help(
     let reported = running.find_map(|database| database.version.clone());
     let version = version_of(state, digest).or(reported);
     let version = version.as_deref().unwrap_or("VERSION");
-    let sample = view.hosts.get(&source.name).and_then(Host::fresh_sample);
+    let sample = view.fresh_sample(&source.name);
     let file = sample.and_then(|sample| sample.remarks.replaced_binary.as_deref());
     let file = file.unwrap_or("FILE");
     let mut command = format!("aegis-updates roll {version} --file {file} --allow-drift");

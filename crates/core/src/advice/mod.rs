@@ -1,0 +1,25 @@
+//! What operators are told: why a plan is waiting, what needs attention, and which commands help.
+//!
+//! Advice is computed from the replicated state and the leader's view, and is never stored. It may
+//! call `decision`, but no decision imports it, so its wording cannot change what the leader does.
+//!
+//! Start reading at `attention::explain`.
+
+pub mod attention;
+pub(crate) mod data_advice;
+pub(crate) mod degraded;
+pub mod delays;
+mod disk_faults;
+mod down_hosts;
+pub mod forecast;
+mod group_problems;
+pub mod handover;
+pub(crate) mod hosts;
+mod mixed_versions;
+mod outage;
+mod paused;
+mod replaced_binaries;
+pub mod repository_expiry;
+pub mod restores;
+pub mod wait;
+pub mod wait_reasons;
