@@ -12,14 +12,13 @@
 //!                          Executor --> binary, process, adapter, protection
 //! ```
 //!
-//! The driver reads the node's *intent*, its desired state, from the replicated state. It asks the
-//! leader for a *permit*, a short lease, before it drains or restarts the database, and it records
-//! its progress in the *ledger*, a durable local file. Nothing here decides which node is updated
-//! or depends on how the cluster is reached.
+//! The driver reads the node's intent from the replicated state. It asks the leader for a permit
+//! before it drains or restarts the database, and it records its progress in the ledger. Nothing
+//! here decides which node is updated or depends on how the cluster is reached.
 //!
 //! | Area | Modules |
 //! |---|---|
-//! | Main loop | `agent`, `executor` |
+//! | Main loop | `agent`, `cluster_link`, `executor` |
 //! | Binaries | `binary`, `installation`, `shared_binary`, `trust` |
 //! | Processes | `process`, `supervisor` |
 //! | Health and traffic | `adapter`, `availability` |
@@ -32,6 +31,7 @@ pub mod adapter;
 pub mod agent;
 pub mod availability;
 pub mod binary;
+pub mod cluster_link;
 pub mod copies;
 pub mod executor;
 pub mod forecast;

@@ -1,6 +1,5 @@
-//! Describes a model (a kind of data, such as tables or keys): how to count and list its records, and
-//! where its files are. Aegis's built-in models, `database.inventory` and `database.http.inventory`
-//! all have this form.
+//! Describes a model: how to count and list its records, and where its files are. Aegis's built-in
+//! models, `database.inventory` and `database.http.inventory` all have this form.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,6 +8,7 @@ use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::data::reading::Items;
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::plans::data_policy::is_model_name;
+use anyhow::{anyhow, bail};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -73,12 +73,12 @@ pub(crate) fn item_url(template: &str, name: &str) -> String {
 
 impl Counter {
     /// Checks what does not depend on the adapter.
-    pub(super) fn validate(&self, model: &str) -> Result<(), String> {
+    pub(super) fn validate(&self, model: &str) -> anyhow::Result<()> {
         let is_outside = |path: &&String| path.split('/').any(|it| matches!(it, "" | "." | ".."));
         if let Some(path) = self.files.iter().find(is_outside) {
-            return Err(format!(
+            bail!(
                 "`files` must be relative paths inside the data directory, without a final slash (found {path:?})"
-            ));
+            );
         }
         let rules = [
             (
@@ -99,7 +99,7 @@ impl Counter {
             ),
         ];
         let broken = rules.into_iter().find(|(holds, _)| !holds);
-        broken.map_or(Ok(()), |(_, why)| Err(why.to_owned()))
+        broken.map_or(Ok(()), |(_, why)| Err(anyhow!(why)))
     }
 
     pub(super) fn urls(&self) -> impl Iterator<Item = &String> {

@@ -155,7 +155,7 @@ impl Adapter {
     }
 
     /// Asks whether the database can be stopped now. `Err` contains the reason that it cannot.
-    pub async fn safe_to_stop(&self) -> Result<(), String> {
+    pub async fn safe_to_stop(&self) -> anyhow::Result<()> {
         match self {
             // Aegis has no such check.
             Self::Aegis(_) => Ok(()),

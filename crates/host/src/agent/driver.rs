@@ -28,10 +28,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::cluster_link::{ClusterLink, ProposalError};
 use crate::agent::effects::HostEffects;
 use crate::agent::monitors;
 use crate::availability::readiness::{ReadinessSwitch, State};
+use crate::cluster_link::{ClusterLink, ProposalError};
 use crate::process::INSPECTION_MAX;
 use crate::storage::files;
 use crate::system::boot_clock;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use aegis_updates_core::base::address::redact_url;
 use aegis_updates_http_client::{TlsTrust, TrustedCertificates, builder, root_cause};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use reqwest::header::{HeaderMap, HeaderName};
 use reqwest::redirect::Policy;
 use serde::{Deserialize, Serialize};
@@ -82,20 +83,22 @@ impl Check {
         {
             return Some("least: is above `most`, so no value can pass".to_owned());
         }
-        self.client(Duration::MAX).err()
+        self.client(Duration::MAX)
+            .err()
+            .map(|why| format!("{why:#}"))
     }
 
-    fn client(&self, time_limit: Duration) -> Result<reqwest::Client, String> {
+    fn client(&self, time_limit: Duration) -> anyhow::Result<reqwest::Client> {
         let read = |key: &str, path: &PathBuf| {
             crate::storage::files::read_text(path)
-                .map_err(|error| format!("{key}: {}: {error}", path.display()))
+                .with_context(|| format!("{key}: {}", path.display()))
         };
         let trust = match &self.ca_file {
             None => TlsTrust::System,
             Some(path) => {
                 let trusted =
                     TrustedCertificates::with_system_roots(read("ca_file", path)?.as_bytes());
-                TlsTrust::Custom(trusted.map_err(|error| format!("ca_file: {error}"))?)
+                TlsTrust::Custom(trusted.map_err(|error| anyhow!("ca_file: {error}"))?)
             }
         };
         let text = self
@@ -113,7 +116,7 @@ impl Check {
                     .ok()
                     .zip(value.trim().parse().ok())
             });
-            let (name, value) = header.ok_or_else(|| {
+            let (name, value) = header.with_context(|| {
                 format!("headers_file: line {}: expected `Name: value`", index + 1)
             })?;
             headers.append(name, value);
@@ -128,7 +131,7 @@ impl Check {
             .default_headers(headers)
             .redirect(redirects)
             .timeout(time_limit);
-        client.build().map_err(|error| root_cause(&error))
+        client.build().map_err(|error| anyhow!(root_cause(&error)))
     }
 
     /// Runs the check once. `node` is this node's name, which is passed to a command.
@@ -146,7 +149,7 @@ impl Check {
         let values = response.and_then(|response| values(&response));
         let values = values.map_err(|why| {
             let server = redact_url(server);
-            CheckFailure::Unknown(format!("{server}: {why}"))
+            CheckFailure::Unknown(format!("{server}: {why:#}"))
         })?;
         values.iter().try_for_each(|value| self.check_bounds(value))
     }
@@ -175,26 +178,25 @@ async fn query_prometheus(
     client: &reqwest::Client,
     server: &str,
     query: &str,
-) -> Result<Value, String> {
+) -> anyhow::Result<Value> {
     let url = format!("{}/api/v1/query", server.trim_end_matches('/'));
-    let url =
-        Url::parse_with_params(&url, [("query", query)]).map_err(|error| error.to_string())?;
+    let url = Url::parse_with_params(&url, [("query", query)])?;
     let send_result = client.get(url).send().await;
-    let response = send_result.map_err(|error| root_cause(&error.without_url()))?;
+    let response = send_result.map_err(|error| anyhow!(root_cause(&error.without_url())))?;
     let status = response.status();
     let body: Value = response
         .json()
         .await
-        .map_err(|_| format!("not a Prometheus response (HTTP status {status})"))?;
+        .map_err(|_| anyhow!("not a Prometheus response (HTTP status {status})"))?;
     match body["error"].as_str() {
-        Some(error) => Err(error.to_owned()),
+        Some(error) => bail!("{error}"),
         None => Ok(body),
     }
 }
 
 /// Extracts the labels and values of an instant vector or a scalar. See "Expression query result
 /// formats" in the Prometheus HTTP API documentation.
-fn values(response: &Value) -> Result<Vec<(String, f64)>, String> {
+fn values(response: &Value) -> anyhow::Result<Vec<(String, f64)>> {
     let (kind, result) = (
         response["data"]["resultType"].as_str(),
         &response["data"]["result"],
@@ -207,13 +209,11 @@ fn values(response: &Value) -> Result<Vec<(String, f64)>, String> {
             rows.map(|row| Some((format_labels(&row["metric"]), parse_value(&row["value"])?)))
                 .collect()
         }
-        _ => return Err("the query must return a scalar or an instant vector".to_owned()),
+        _ => bail!("the query must return a scalar or an instant vector"),
     };
-    match values {
-        Some(values) if values.is_empty() => Err("the query returned no data".to_owned()),
-        Some(values) => Ok(values),
-        None => Err("the query returned a value that is not a number".to_owned()),
-    }
+    let values = values.context("the query returned a value that is not a number")?;
+    ensure!(!values.is_empty(), "the query returned no data");
+    Ok(values)
 }
 
 /// Formats a series' labels as `name=value` pairs, without the metric name.
@@ -232,7 +232,7 @@ mod tests {
 
     fn check_result(check: &Check, result: &Value) -> Result<(), CheckFailure> {
         let response = json!({ "status": "success", "data": result });
-        let values = values(&response).map_err(CheckFailure::Unknown)?;
+        let values = values(&response).map_err(|why| CheckFailure::Unknown(format!("{why:#}")))?;
         values
             .iter()
             .try_for_each(|value| check.check_bounds(value))

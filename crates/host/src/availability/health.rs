@@ -125,8 +125,8 @@ impl HealthCheck {
         }
     }
 
-    fn client(&self) -> Result<reqwest::Client, String> {
-        adapter::client(self.timeout, TlsTrust::NoCertificates).map_err(|error| error.to_string())
+    fn client(&self) -> Result<reqwest::Client, adapter::Error> {
+        adapter::client(self.timeout, TlsTrust::NoCertificates)
     }
 }
 
@@ -135,7 +135,7 @@ impl HealthCheck {
 pub async fn check_node_health(check: &HealthCheck) -> HealthSample {
     match check.client() {
         Ok(client) => aegis::check_health(&client, &check.url).await,
-        Err(why) => HealthSample::unhealthy(why),
+        Err(why) => HealthSample::unhealthy(why.to_string()),
     }
 }
 
@@ -156,7 +156,7 @@ pub async fn wait_for_healthy(
             wait(probe, check, expected_version).await
         }
         Err(why) => Err(Error::NotHealthy {
-            last: HealthSample::unhealthy(why),
+            last: HealthSample::unhealthy(why.to_string()),
             deadline: check.deadline,
         }),
     }

@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use super::Error;
-use crate::storage::files::io_context;
+use super::error::staging_error;
 
 /// The `e_machine` value of the architecture that this daemon was built for.
 #[cfg(target_arch = "x86_64")]
@@ -52,8 +52,7 @@ impl Reader<'_> {
         let length = self
             .file
             .metadata()
-            .map_err(io_context("stat", self.path))
-            .map_err(Error::Staging)?
+            .map_err(staging_error("stat", self.path))?
             .len();
         let leading_bytes = self.read_range(0, HEADER_LENGTH.min(length))?;
         if !leading_bytes.starts_with(b"\x7fELF") {
@@ -149,8 +148,7 @@ impl Reader<'_> {
         let mut bytes = vec![0; length as usize];
         self.file
             .read_exact_at(&mut bytes, offset)
-            .map_err(io_context("read", self.path))
-            .map_err(Error::Staging)?;
+            .map_err(staging_error("read", self.path))?;
         Ok(bytes)
     }
 

@@ -267,3 +267,12 @@ impl From<NotAllowed> for Error {
         Self::UrlNotAllowed(refused)
     }
 }
+
+/// Wraps an I/O error in `Error::Staging`.
+pub(super) fn staging_error(
+    doing: &'static str,
+    path: &Path,
+) -> impl FnOnce(std::io::Error) -> Error + use<> {
+    let failed = files::io_context(doing, path);
+    move |error| Error::Staging(failed(error))
+}

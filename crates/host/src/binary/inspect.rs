@@ -12,9 +12,10 @@ use aegis_updates_core::base::digest::Digest;
 use tokio::time::timeout;
 
 use super::archive::{self, SIGNATURE_SIZE};
+use super::error::staging_error;
 use super::fetch::download::download_unnamed;
 use super::{ArchiveFault, Client, Error, Limits, download_binary, free_space};
-use crate::storage::files::{io_context, run_blocking};
+use crate::storage::files::run_blocking;
 
 /// How long to wait for a file's first bytes. After that, its name has to identify the format.
 const SIGNATURE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -139,9 +140,7 @@ impl Inspector {
         let mut start = Vec::new();
         let opened =
             File::open(&file).and_then(|it| it.take(SIGNATURE_SIZE as u64).read_to_end(&mut start));
-        opened
-            .map_err(io_context("read", &file))
-            .map_err(Error::Staging)?;
+        opened.map_err(staging_error("read", &file))?;
         let (path, binary) = archive::resolve_binary(file, digest, self.installed.clone()).await?;
         let unsupported = unsupported_reason(&start).filter(|_| !archive::starts_archive(&start));
         self.record(

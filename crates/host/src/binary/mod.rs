@@ -3,8 +3,8 @@
 //!
 //! An update moves a binary through these steps:
 //!
-//! 1. `fetch` downloads it from an origin (a web server or a local file), another member or an
-//!    upload, and stores it under its SHA-256 digest. `archive` extracts it if necessary.
+//! 1. `fetch` downloads it from an origin, another member or an upload, and stores it under its
+//!    SHA-256 digest. `archive` extracts it if necessary.
 //! 2. `stage` checks that it is a complete executable for this architecture, and `probe` runs it
 //!    once.
 //! 3. `install::backup` saves the running binary for a rollback.
@@ -31,7 +31,7 @@ pub mod verify;
 
 pub use error::{ArchiveFault, Error};
 pub use stage::stage_binary;
-pub use verify::{DigestCache, KnownDigest, verify_sha256};
+pub use verify::verify_sha256;
 
 pub use self::disk_space::{free_space, require_space, require_writable};
 pub use self::fetch::checksums::published_digest;

@@ -10,8 +10,8 @@ use std::path::Path;
 use aegis_updates_core::base::digest::Digest;
 use rustix::fs::OFlags;
 
-use super::verify::FileIdentity;
-use super::{Error, verify};
+use super::Error;
+use crate::storage::digests::{FileIdentity, digest_of};
 use crate::storage::files::io_context;
 use crate::storage::guarded;
 
@@ -20,7 +20,7 @@ pub(super) fn digest_at(path: &Path) -> Result<Option<Digest>, Error> {
     let Some(file) = open_plain(path)? else {
         return Ok(None);
     };
-    verify::digest_of(&file)
+    digest_of(&file)
         .map(Some)
         .map_err(apply_error("read", path))
 }

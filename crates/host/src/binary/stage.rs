@@ -9,8 +9,9 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_fail_point::fail_point;
 use rustix::fs::OFlags;
 
-use super::{Error, elf, verify};
-use crate::storage::files::io_context;
+use super::error::staging_error;
+use super::{Error, elf};
+use crate::storage::digests::digest_of;
 use crate::storage::guarded;
 use crate::system::background;
 
@@ -44,12 +45,9 @@ pub async fn stage_binary(path: &Path, expected: &Digest) -> Result<Staged, Erro
 }
 
 fn stage(path: PathBuf, expected: &Digest) -> Result<Staged, Error> {
-    let file = guarded::open_to_modify(&path, OFlags::RDONLY)
-        .map_err(io_context("open", &path))
-        .map_err(Error::Staging)?;
-    let actual = verify::digest_of(&file)
-        .map_err(io_context("read", &path))
-        .map_err(Error::Staging)?;
+    let file =
+        guarded::open_to_modify(&path, OFlags::RDONLY).map_err(staging_error("open", &path))?;
+    let actual = digest_of(&file).map_err(staging_error("read", &path))?;
     if actual != *expected {
         return Err(Error::mismatch(&path, expected, actual));
     }
@@ -60,8 +58,7 @@ fn stage(path: PathBuf, expected: &Digest) -> Result<Staged, Error> {
         .and_then(|()| file.sync_all())
         .and_then(|()| file.metadata());
     let size = metadata
-        .map_err(io_context("set execute permission on", &path))
-        .map_err(Error::Staging)?
+        .map_err(staging_error("set execute permission on", &path))?
         .len();
     fail_point("stage.after");
     Ok(Staged {

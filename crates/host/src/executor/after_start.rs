@@ -29,7 +29,10 @@ impl HookRunner {
             Ok((_, hooks)) => hooks.after_start,
             // Most hosts have no such hook, and a database that needs it fails its verification.
             Err(why) => {
-                tracing::warn!(why, "failed to read the hooks after a start");
+                tracing::warn!(
+                    why = format!("{why:#}"),
+                    "failed to read the hooks after a start"
+                );
                 return Ok(());
             }
         };

@@ -61,8 +61,8 @@ impl Executor {
         let signed = release_fetcher.verify_release(target, running).await?;
         // The archive's digest, if this host installs a whole release directory.
         let archive_digest = self.archive_to_unpack(url, signed.as_ref()).await;
-        let archive_digest =
-            archive_digest.map_err(|why| Failure::new(FailureKind::Permanent, why))?;
+        let archive_digest = archive_digest
+            .map_err(|why| Failure::new(FailureKind::Permanent, format!("{why:#}")))?;
         let fetched = release_fetcher.fetch(
             url,
             FetchTarget::select(target.digest, archive_digest),

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Executor;
 use super::failures::process_failure;
-use crate::binary::install::start_lock;
+use crate::installation::start_lock;
 use crate::storage::files::run_blocking;
 
 impl Executor {

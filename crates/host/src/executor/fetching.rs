@@ -14,10 +14,10 @@ use tokio::time::Instant;
 
 use super::failures::{binary_failure, trust_failure};
 use super::{Executor, HostPaths};
-use crate::agent::cluster_link::ClusterLink;
 use crate::binary::fetch::download::Downloaded;
 use crate::binary::fetch::peer_fetch::{FetchTarget, fetch};
 use crate::binary::{Client, Limits};
+use crate::cluster_link::ClusterLink;
 use crate::system::background;
 use crate::trust::SignedRelease;
 

@@ -78,7 +78,7 @@ pub(crate) enum HookPhase {
 }
 
 /// Loads the current checks and hooks from the configuration file. Blocking.
-pub type ConfigLoader = Arc<dyn Fn() -> Result<(Checks, Hooks), String> + Send + Sync>;
+pub type ConfigLoader = Arc<dyn Fn() -> anyhow::Result<(Checks, Hooks)> + Send + Sync>;
 
 /// Runs this host's hooks and checks, and remembers their latest failures.
 pub struct HookRunner {
@@ -116,13 +116,23 @@ impl HookRunner {
         Self::new(String::new(), Arc::new(|| Ok(Default::default())))
     }
 
-    pub(super) async fn load_config(&self) -> Result<(Checks, Hooks), String> {
+    pub(super) async fn load_config(&self) -> anyhow::Result<(Checks, Hooks)> {
         let loader = Arc::clone(&self.config_loader);
         run_blocking(move || loader()).await
     }
 
-    /// Returns a problem to report to the operator: a failing check during the soak (the
-    /// observation period after an update), or a failed `after_undrain` hook.
+    /// Reloads the configuration and runs the command that `select` takes from it.
+    async fn run_hook(
+        &self,
+        select: fn(Hooks) -> Vec<String>,
+        limit: Duration,
+    ) -> anyhow::Result<()> {
+        let (_, hooks) = self.load_config().await?;
+        Ok(subprocess::run(&select(hooks), &self.node, "", limit).await?)
+    }
+
+    /// Returns a problem to report to the operator: a failing check during the soak, or a failed
+    /// `after_undrain` hook.
     pub fn problem(&self, step: Option<Step>) -> Option<String> {
         let check_failure = || lock_unpoisoned(&self.check_failure).clone();
         let check_failure = (step == Some(Step::Soaking)).then(check_failure).flatten();
@@ -139,21 +149,12 @@ impl HookRunner {
         let _guard = self.hook_lock.lock().await;
         *lock_unpoisoned(&self.undrain_failure) = None;
         *lock_unpoisoned(&self.after_hooks_done) = false;
-        let result = match self.load_config().await {
-            Ok((_, hooks)) => subprocess::run(
-                &hooks.after_drain,
-                &self.node,
-                "",
-                time_limit.as_duration().min(HOOK_TIMEOUT),
-            )
-            .await
-            .map_err(|error| error.to_string()),
-            Err(why) => Err(why),
-        };
+        let time_limit = time_limit.as_duration().min(HOOK_TIMEOUT);
+        let result = self.run_hook(|hooks| hooks.after_drain, time_limit).await;
         result.map_err(|why| {
             Failure::new(
                 FailureKind::Permanent,
-                format!("hook after_drain failed: {why}"),
+                format!("hook after_drain failed: {why:#}"),
             )
         })
     }
@@ -161,10 +162,7 @@ impl HookRunner {
     /// Returns the restore hook's command. Rejects a backup name with unsafe characters, because
     /// the name comes from the Raft log and is passed to an operator's script.
     pub(crate) async fn restore_command(&self, backup: &str) -> Result<Vec<String>, Failure> {
-        let (_, hooks) = self
-            .load_config()
-            .await
-            .map_err(|why| Failure::new(FailureKind::Transient, why))?;
+        let (_, hooks) = self.load_config().await.map_err(config_error)?;
         let is_safe_char =
             |character: char| character.is_ascii_alphanumeric() || "._-:+".contains(character);
         let why = if hooks.restore.is_empty() {
@@ -238,7 +236,6 @@ impl HookRunner {
         if names.is_empty() {
             return Ok(Vec::new());
         }
-        let config_error = |why| Failure::new(FailureKind::Transient, why);
         let (_, hooks) = self.load_config().await.map_err(config_error)?;
         let resolved = names.iter().map(|name| {
             let named = hooks.named.get(name).cloned();
@@ -260,18 +257,12 @@ impl HookRunner {
     }
 
     async fn run_after_undrain(&self) {
-        let result = match self.load_config().await {
-            Ok((_, hooks)) => {
-                let hook_result =
-                    subprocess::run(&hooks.after_undrain, &self.node, "", UNDRAIN_HOOK_TIMEOUT)
-                        .await;
-                hook_result.map_err(|error| error.to_string())
-            }
-            Err(why) => Err(why),
-        };
+        let result = self
+            .run_hook(|hooks| hooks.after_undrain, UNDRAIN_HOOK_TIMEOUT)
+            .await;
         let why = result
             .err()
-            .map(|why| format!("hook after_undrain failed: {why}"));
+            .map(|why| format!("hook after_undrain failed: {why:#}"));
         if let Some(why) = &why {
             tracing::warn!(why, "failed to announce that this node is back in rotation");
         }
@@ -309,7 +300,7 @@ impl HookRunner {
         let (checks, _) = self
             .load_config()
             .await
-            .map_err(|why| (FailureKind::Transient, why))?;
+            .map_err(|why| (FailureKind::Transient, format!("{why:#}")))?;
         for (name, check) in &checks {
             let result = check.run(&self.node, time_limit.as_duration()).await;
             result.map_err(|check_failure| match check_failure {
@@ -349,6 +340,10 @@ impl Executor {
             .map(|()| EffectOutput::Nothing)
             .map_err(|(kind, why)| Failure::new(kind, why))
     }
+}
+
+fn config_error(error: anyhow::Error) -> Failure {
+    Failure::new(FailureKind::Transient, format!("{error:#}"))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::host_machine::{EffectOutput, Failure, FailureKind};
 use aegis_updates_core::plans::origins::archive_digest;
+use anyhow::{bail, ensure};
 
 use super::Executor;
 use super::failures::{binary_failure, process_failure};
@@ -26,30 +27,23 @@ impl Executor {
         &self,
         url: &str,
         signed: Option<&SignedRelease>,
-    ) -> Result<Option<Digest>, String> {
+    ) -> anyhow::Result<Option<Digest>> {
         let install = self.paths.install.clone();
         let Some(archive) = install.archive_to_unpack(url) else {
             let needs_archive = run_blocking(move || install.has_other_files()).await;
-            return if needs_archive {
-                Err(SINGLE_BINARY_RELEASE.to_owned())
-            } else {
-                Ok(None)
-            };
+            ensure!(!needs_archive, SINGLE_BINARY_RELEASE);
+            return Ok(None);
         };
         if signed.is_some_and(|signed| archive_digest(&signed.url) != Some(archive)) {
-            return Err(format!(
-                "archive {archive} does not match the signed archive"
-            ));
+            bail!("archive {archive} does not match the signed archive");
         }
         if self.cwd_is_in_release().await {
-            Err(
+            bail!(
                 "the database's working directory is inside the release directory, so an update would leave its files \
                  behind; start it in another directory, for example with `WorkingDirectory=` in its unit"
-                    .to_owned(),
-            )
-        } else {
-            Ok(Some(archive))
+            );
         }
+        Ok(Some(archive))
     }
 
     /// Whether the database's working directory is inside the installed release's directory.

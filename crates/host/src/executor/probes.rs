@@ -12,7 +12,7 @@ use super::{Executor, HostPaths};
 use crate::adapter::Probe;
 use crate::availability::readiness::{ReadinessSwitch, State};
 use crate::binary::free_space;
-use crate::binary::install::start_lock;
+use crate::installation::start_lock;
 use crate::process::systemd::shell_quote;
 use crate::process::{Error, INSPECTION_MAX, ProcessIdentity, RunningProcess, proc};
 use crate::protection::Protector;
@@ -214,7 +214,11 @@ impl Executor {
             digest,
             ready: switch.current().state == State::Ready,
             drained,
-            safe_to_stop: self.adapter.safe_to_stop().await,
+            safe_to_stop: self
+                .adapter
+                .safe_to_stop()
+                .await
+                .map_err(|why| format!("{why:#}")),
             disk_free_bytes: space.map_or(0, |space| space.bytes),
             generation: ledger.newest_generation,
             step: ledger.step(),

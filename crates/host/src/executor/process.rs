@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Executor;
 use super::failures::{process_failure, timed_out};
-use crate::binary::install::start_lock;
+use crate::installation::start_lock;
 use crate::process::{Error, ProcessIdentity, RunningProcess, proc};
 use crate::storage::files::run_blocking;
 

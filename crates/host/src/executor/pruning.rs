@@ -26,8 +26,7 @@ const STAGED_KEPT: usize = 2;
 const BACKUPS_KEPT: usize = 4;
 
 impl Executor {
-    /// Records the binaries that the ledger (the host's record of its update progress) references,
-    /// to protect them from pruning.
+    /// Records the binaries that the ledger references, to protect them from pruning.
     pub(super) fn record_needed(&self, ledger: &Ledger) {
         *self
             .needed_binaries

@@ -16,8 +16,9 @@ use tokio::time::{Instant, timeout};
 
 use super::latest::Latest;
 use super::{Executor, HostPaths};
+use crate::binary::install::running::install_running_binary;
 use crate::helper::Job;
-use crate::process::{ProcessIdentity, RunningProcess, ServiceNeeds, proc, relocation};
+use crate::process::{ProcessIdentity, RunningProcess, ServiceNeeds, proc};
 use crate::shared_binary::problem::{Cause, Problem};
 use crate::shared_binary::replace::Replacement;
 use crate::shared_binary::{Neighbor, Neighbors, servers};
@@ -312,7 +313,7 @@ impl Executor {
         let copied = run_blocking(move || {
             // The copy continues if this future is dropped.
             let _files = files;
-            relocation::install_running_binary(pid, &path)
+            install_running_binary(pid, &path)
         });
         copied.await.map(|()| None).map_err(io_failure)
     }

@@ -91,7 +91,7 @@ impl Executor {
             is_refusal: true,
             ..Failure::new(
                 FailureKind::Transient,
-                format!("the database keeps running, because it may have the only current data and its handover failed: {why}. \
+                format!("the database keeps running, because it may have the only current data and its handover failed: {why:#}. \
                      Correct that failure and try again, or make an up-to-date replica the primary with the database's own tools"),
             )
         })

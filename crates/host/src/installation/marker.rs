@@ -51,8 +51,7 @@ pub enum Error {
 /// Marks the install path as owned by `cluster`. Safe against a concurrent claim. Blocking.
 ///
 /// The marker is written without a file format number, because daemons that support only cluster
-/// version 1 (the feature level that all members agree on) reject unknown fields. `add_format` adds
-/// it later.
+/// version 1 reject unknown fields. `add_format` adds it later.
 pub fn claim(install_path: &Path, cluster: &str) -> Result<Claim, Error> {
     let marker = path(install_path);
     let contents = Marker {

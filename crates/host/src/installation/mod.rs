@@ -1,4 +1,5 @@
-//! Describes where the database is installed and which cluster manages it.
+//! Describes where the database is installed, which cluster manages it and whether it may start.
 
 pub mod install;
 pub mod marker;
+pub mod start_lock;

@@ -10,9 +10,9 @@ use super::relocation::Relocation;
 use super::systemd::drop_in::DropIn;
 use super::systemd::{program, shell_quote};
 use super::{ChangeError, Systemd, pm2, pm2_shell_command, proc};
-use crate::binary::DigestCache;
-use crate::binary::install::start_lock;
 use crate::installation::install::Install;
+use crate::installation::start_lock;
+use crate::storage::digests::DigestCache;
 use crate::storage::files;
 
 /// Something that the operator still has to do.

@@ -64,7 +64,7 @@ pub(crate) use self::external::INSPECTION_MAX;
 pub(crate) use self::idle::{is_computing, recent_senders, running_requests};
 use self::launch::Launch;
 pub use self::stop::{StopMethod, StopSignal};
-use crate::binary::{DigestCache, KnownDigest};
+use crate::storage::digests::{DigestCache, KnownDigest};
 use crate::storage::files;
 use crate::storage::files::io_context;
 

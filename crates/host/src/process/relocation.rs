@@ -7,19 +7,16 @@
 //!
 //! The shared file is never locked. `crate::shared_binary` replaces it once every node has moved.
 
-use std::fs::File;
-use std::io;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_fail_point::fail_point;
-use rustix::fs::StatVfsMountFlags;
+use anyhow::bail;
 use serde::{Deserialize, Serialize};
 
 use super::detect::{DetectedManager, detect_manager};
 use super::{ChangeError, Systemd, pm2, proc, systemd};
-use crate::binary::install::{attributes, start_lock};
 use crate::installation::install::{Install, resolve};
-use crate::storage::files::{self, describe, io_context};
+use crate::installation::start_lock;
 
 /// A service whose saved configuration must name the install path.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -71,17 +68,17 @@ impl Relocation {
 }
 
 /// Fails unless PM2 or systemd runs process `pid` without a wrapper. Blocking.
-pub fn check_movable(pid: u32) -> Result<(), String> {
+pub fn check_movable(pid: u32) -> anyhow::Result<()> {
     let program = match detect_manager(pid) {
         DetectedManager::Pm2 { .. } => proc::environment(pid)
             .and_then(|mut variables| variables.remove("pm_exec_path"))
             .map(PathBuf::from),
         DetectedManager::Systemd { unit } => systemd::program::query(&unit),
-        _ => return Err("the database runs under neither PM2 nor systemd".to_owned()),
+        _ => bail!("the database runs under neither PM2 nor systemd"),
     };
     match program.as_deref() {
         Some(program) if proc::is_executing(pid, &[resolve(program)]) => Ok(()),
-        program => Err(describe_unmovable(program)),
+        program => bail!(describe_unmovable(program)),
     }
 }
 
@@ -94,51 +91,6 @@ pub(super) fn describe_unmovable(program: Option<&Path>) -> String {
         "the database is started through {}, so the path of its binary cannot be changed automatically",
         program.display()
     )
-}
-
-/// Copies the binary that process `pid` runs, with its owner and mode. An existing `install_path`
-/// is kept, because it may hold a later release.
-pub async fn copy_running_binary(pid: u32, install_path: &Path) -> Result<(), String> {
-    if install_path.exists() {
-        return Ok(());
-    }
-    let path = install_path.to_owned();
-    let copied = files::run_blocking(move || install_running_binary(pid, &path));
-    copied.await.map_err(describe)
-}
-
-/// Atomically replaces `path` with the binary that process `pid` runs. Blocking.
-pub(crate) fn install_running_binary(pid: u32, path: &Path) -> Result<(), files::Error> {
-    let temporary = files::sibling_path(path, ".", ".copying");
-    let copy = || {
-        files::create_public_dirs(files::parent(path))?;
-        let mut running = proc::open_executable(pid)?;
-        let is_privileged = attributes::is_privileged(&running, path).map_err(io::Error::other)?;
-        if is_privileged && !is_trusted_mount(pid, &running)? {
-            return Err(io::Error::other(UntrustedPrivileges));
-        }
-        let mut file = files::create_exclusive(&temporary, 0o600)?;
-        io::copy(&mut running, &mut file)?;
-        attributes::preserve(&running, &file, path).map_err(io::Error::other)?;
-        // This also makes the new directories durable.
-        Ok(rustix::fs::syncfs(&file)?)
-    };
-    copy()
-        .map_err(io_context("copy the running binary to", path))
-        .and_then(|()| files::rename_durably(&temporary, path))
-        .inspect_err(|_| drop(std::fs::remove_file(&temporary)))
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error("it has set-ID bits or capabilities that its own mount does not grant; remove them")]
-struct UntrustedPrivileges;
-
-/// Any user can create a set-UID root file on a mount of their own, where it has no effect.
-fn is_trusted_mount(pid: u32, executable: &File) -> io::Result<bool> {
-    let namespace = |pid| std::fs::read_link(format!("/proc/{pid}/ns/user")).ok();
-    let flags = rustix::fs::fstatvfs(executable)?.f_flag;
-    Ok(namespace(pid) == namespace(std::process::id())
-        && !flags.contains(StatVfsMountFlags::NOSUID))
 }
 
 #[cfg(test)]

@@ -12,10 +12,10 @@ use aegis_updates_fail_point::fail_point;
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 
-use crate::binary::DigestCache;
 use crate::binary::install::attributes;
 use crate::binary::install::copy::copy_contents;
 use crate::helper::tools::describe_failure;
+use crate::storage::digests::DigestCache;
 use crate::storage::files;
 use crate::system::session::{Owner, as_user};
 

@@ -38,9 +38,9 @@ pub fn check_directory(directory: &Path) -> Result<(), Error> {
         entries => entries?,
     };
     for path in entries {
-        // Skip a file that has a mirror (a checksummed second copy), because its format number
-        // cannot be trusted before the checksum is verified. Any other error is left to the reader
-        // of the file, which may be able to recover from it.
+        // Skip a file that has a mirror, because its format number cannot be trusted before the
+        // checksum is verified. Any other error is left to the reader of the file, which may be
+        // able to recover from it.
         if path.extension().is_some_and(|suffix| suffix == "json")
             && !files::sibling_path(&path, "", ".mirror").exists()
             && let Ok(Some(bytes)) = files::read_if_present(&path)

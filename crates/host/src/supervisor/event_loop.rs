@@ -2,8 +2,8 @@
 //! handles the daemon's requests, process exits and timers, and starts or stops the database to
 //! match the desired state.
 //!
-//! A plan is a rolling update or restart. The daemon writes an allowlist of binary digests, which
-//! limits what the supervisor starts automatically.
+//! The daemon writes an allowlist of binary digests, which limits what the supervisor starts
+//! automatically.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::host_machine::LaunchConfig;
+use anyhow::{anyhow, bail};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -25,9 +26,9 @@ use super::socket::Command;
 use super::state::SupervisorState;
 use super::state_file::StateFile;
 use super::{data_guard, log, reexec, state};
-use crate::binary::DigestCache;
 use crate::process::launch::Launch;
 use crate::process::{ProcessIdentity, proc};
+use crate::storage::digests::DigestCache;
 use crate::storage::files;
 use crate::storage::files::Error;
 
@@ -42,7 +43,7 @@ const COMPARISON_CACHE_TTL: Duration = Duration::from_secs(1);
 const HOLD_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Reloads the supervisor's settings from the host's configuration file. Blocking.
-pub type SettingsLoader = Arc<dyn Fn() -> Result<Settings, String> + Send + Sync>;
+pub type SettingsLoader = Arc<dyn Fn() -> anyhow::Result<Settings> + Send + Sync>;
 
 /// A binary that may be started.
 struct AllowedBinary {
@@ -257,16 +258,14 @@ impl SupervisorLoop {
         let comparison_task = files::run_blocking(move || {
             let settings = load_settings()?;
             let running = identity.and_then(|identity| Launch::from_pid(identity.pid));
-            Ok::<_, String>(
-                running.and_then(|running| running.describe_difference(&settings.launch())),
-            )
+            anyhow::Ok(running.and_then(|running| running.describe_difference(&settings.launch())))
         });
         let comparison = match comparison_task.await {
             Ok(None) => ConfigComparison::Matches,
-            Ok(Some(description)) => ConfigComparison::Differs {
-                difference: description,
+            Ok(Some(difference)) => ConfigComparison::Differs { difference },
+            Err(why) => ConfigComparison::Unreadable {
+                why: format!("{why:#}"),
             },
-            Err(why) => ConfigComparison::Unreadable { why },
         };
         self.config_comparison = Some((Instant::now(), comparison));
     }
@@ -366,13 +365,17 @@ impl SupervisorLoop {
         }
         self.rotate_log().await;
         let outcome = match self.select_binary(launch_config.is_some()).await {
-            Err(why) => Outcome::NotAllowed { why },
+            Err(why) => Outcome::NotAllowed {
+                why: format!("{why:#}"),
+            },
             Ok(program) => match self.spawn_database(&program, launch_config).await {
                 Ok(()) => {
                     self.problem = program.fallback_reason;
                     Outcome::Done
                 }
-                Err(why) => Outcome::StartFailed { why },
+                Err(why) => Outcome::StartFailed {
+                    why: format!("{why:#}"),
+                },
             },
         };
         if let Outcome::NotAllowed { why } | Outcome::StartFailed { why } = &outcome {
@@ -391,15 +394,15 @@ impl SupervisorLoop {
     /// A start that the daemon requested uses exactly the expected binary. An automatic start also
     /// accepts any binary on the allowlist. If a different one has been installed, for example by a
     /// package upgrade, it falls back to the last good binary among the backups.
-    async fn select_binary(&self, is_requested: bool) -> Result<AllowedBinary, String> {
+    async fn select_binary(&self, is_requested: bool) -> anyhow::Result<AllowedBinary> {
         let (digests, settings) = (Arc::clone(&self.digests), self.settings.clone());
         let expected = self.expected_digest;
         let selection = files::run_blocking(move || {
             if let Some(why) = data_guard::missing_data(&settings) {
-                return Err(why);
+                bail!(why);
             }
             let allowed = state::allowed(&settings.data_dir).map_err(|error| {
-                format!(
+                anyhow!(
                     "{error}: {}; start the daemon to recreate the file",
                     error.source
                 )
@@ -407,7 +410,7 @@ impl SupervisorLoop {
             // Prefer the installed binary. If it may not run, `why` holds the reason.
             let path = settings.install_path.clone();
             let why = match digests.hash_path(&path) {
-                Err(error) => format!("{error}: {}", error.source),
+                Err(error) => files::describe(error),
                 Ok(installed_digest) => {
                     let may_run = match (is_requested, &allowed) {
                         // A requested start must find the binary that the daemon expects.
@@ -451,9 +454,9 @@ impl SupervisorLoop {
                         digest.short()
                     )),
                 }),
-                None => Err(format!(
+                None => bail!(
                     "{why}; install the correct binary, or accept this one with `aegis-updates node accept NODE`"
-                )),
+                ),
             }
         });
         selection.await
@@ -478,7 +481,7 @@ impl SupervisorLoop {
         match files::run_blocking(move || load_settings()).await {
             Ok(settings) => self.settings = settings,
             Err(why) => {
-                tracing::error!(%why, "failed to reload the configuration; using the previous settings")
+                tracing::error!(why = %format!("{why:#}"), "failed to reload the configuration; using the previous settings")
             }
         }
         let mut launch = self.settings.launch();
@@ -495,11 +498,9 @@ impl SupervisorLoop {
         &mut self,
         program: &AllowedBinary,
         launch_config: Option<LaunchConfig>,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let launch = self.select_launch(&program.digest, launch_config).await;
-        let database = DatabaseProcess::start(&program.path, &launch, &self.settings.log)
-            .await
-            .map_err(|error| format!("{error}: {}", error.source))?;
+        let database = DatabaseProcess::start(&program.path, &launch, &self.settings.log).await?;
         let (digests, pid) = (Arc::clone(&self.digests), database.identity.pid);
         let running_digest = files::run_blocking(move || {
             proc::open_executable(pid).and_then(|file| digests.hash_file(&file))
@@ -510,9 +511,7 @@ impl SupervisorLoop {
             && running_digest != program.digest
         {
             let _ = database.kill();
-            return Err(format!(
-                "the binary was replaced with {running_digest} while the database was starting"
-            ));
+            bail!("the binary was replaced with {running_digest} while the database was starting");
         }
         let digest = program.digest;
         match &program.fallback_reason {
@@ -538,9 +537,7 @@ impl SupervisorLoop {
             ..
         } = self.settings.clone();
         let rotated = files::run_blocking(move || log::rotate(&log, log_size_max, logs_kept)).await;
-        let problem = rotated
-            .err()
-            .map(|error| format!("{error}: {}", error.source));
+        let problem = rotated.err().map(files::describe);
         if let Some(problem) = problem.as_ref().filter(|_| problem != self.log_problem) {
             tracing::warn!(problem, "failed to rotate the database log");
         }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use aegis_updates_core::host_machine::{HealthProbe, Process};
 use aegis_updates_core::restart_guard::{must_hold, successor};
+use anyhow::Context as _;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
@@ -21,7 +22,7 @@ use crate::storage::json_file;
 const FILE_NAME: &str = "leader.json";
 
 /// Builds the database adapter from the host's configuration file. Blocking.
-pub type AdapterLoader = Arc<dyn Fn() -> Result<Arc<Adapter>, String> + Send + Sync>;
+pub type AdapterLoader = Arc<dyn Fn() -> anyhow::Result<Arc<Adapter>> + Send + Sync>;
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct LeaderRecord {
@@ -105,7 +106,7 @@ impl LeaderGuard {
         let way_out = self
             .way_out(&remove)
             .await
-            .unwrap_or_else(|why| Some(format!("The replicas cannot be checked: {why}")));
+            .unwrap_or_else(|why| Some(format!("The replicas cannot be checked: {why:#}")));
         self.is_held = way_out.is_some();
         Some(format!(
             "the start is held because the database was the primary, and its replicas would replace their data \
@@ -116,10 +117,10 @@ impl LeaderGuard {
     }
 
     /// Returns `None` if the database may start.
-    async fn way_out(&self, remove: &str) -> Result<Option<String>, String> {
+    async fn way_out(&self, remove: &str) -> anyhow::Result<Option<String>> {
         let (path, load_adapter) = (self.path.clone(), self.load_adapter.clone());
         let record = run_blocking(move || json_file::read(&path)).await;
-        let Some(LeaderRecord { peers }) = record.map_err(|error| error.to_string())? else {
+        let Some(LeaderRecord { peers }) = record.map_err(anyhow::Error::msg)? else {
             return Ok(None);
         };
         let adapter = run_blocking(move || load_adapter()).await?;
@@ -133,7 +134,7 @@ impl LeaderGuard {
             return Ok(None);
         }
         let peer = successor(&found).and_then(|index| peers.get(index));
-        let peer = peer.ok_or(
+        let peer = peer.context(
             "one is down or fails its probes. Run `aegis-updates doctor` on the primary's host",
         )?;
         Ok(http.promotion_advice(peer, &peers).map(|steps| {

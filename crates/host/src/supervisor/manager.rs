@@ -20,10 +20,10 @@ use tokio::time::{Instant, sleep};
 
 use super::state::SupervisorState;
 use super::{ConfigComparison, Outcome, Reply, Request, Settings, Status, log, socket};
-use crate::binary::KnownDigest;
 use crate::process::{
     Error, FAILURE_LOG_LINES, ProcessIdentity, ProcessManager, format_failure, proc,
 };
+use crate::storage::digests::KnownDigest;
 use crate::storage::files;
 use crate::storage::files::io_context;
 

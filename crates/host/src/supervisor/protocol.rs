@@ -10,8 +10,8 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::host_machine::LaunchConfig;
 use serde::{Deserialize, Serialize};
 
-use crate::binary::KnownDigest;
 use crate::process::ProcessIdentity;
+use crate::storage::digests::KnownDigest;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "verb", rename_all = "snake_case")]

@@ -1,5 +1,4 @@
-//! Reads and writes the files from which a new supervisor (the process that keeps the database
-//! running) resumes.
+//! Reads and writes the files from which a new supervisor resumes.
 //!
 //! - `database.json` holds the database's process, the desired state and the settings that recent
 //!   binaries were started with. The supervisor writes it.
@@ -17,9 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use super::protocol::DesiredState;
 use super::settings::Settings;
-use crate::binary::KnownDigest;
 use crate::process::launch::Launch;
 use crate::process::{ProcessIdentity, proc};
+use crate::storage::digests::KnownDigest;
 use crate::storage::files::{Error, io_context};
 use crate::storage::json_file;
 use crate::storage::json_file::{read, write};

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::releases::manifest::Manifest;
+use anyhow::{Context as _, anyhow, bail};
 use jiff::Timestamp;
 use semver::Version;
 use serde_json::Value;
@@ -26,9 +27,6 @@ use url::Url;
 
 use super::keys::KeyFile;
 use super::verify::format_chain;
-
-/// A result whose error is a message for the user who ran the command.
-pub type CommandResult<T> = Result<T, String>;
 
 /// Edits a release repository in a local directory.
 ///
@@ -63,7 +61,7 @@ impl LocalRepository {
     }
 
     /// Returns how long the newest root remains valid.
-    pub async fn root_validity(&self) -> CommandResult<Duration> {
+    pub async fn root_validity(&self) -> anyhow::Result<Duration> {
         let (repository, _) = self.load().await?;
         let left = repository.root().signed.expires.duration_since(self.now());
         Ok(left.try_into().unwrap_or_default())
@@ -74,10 +72,10 @@ impl LocalRepository {
     }
 
     /// Returns the path of the root to pin: the `N.root.json` with the highest version.
-    pub fn root_path(&self) -> CommandResult<PathBuf> {
+    pub fn root_path(&self) -> anyhow::Result<PathBuf> {
         let metadata = self.metadata_dir();
         let entries = fs::read_dir(&metadata)
-            .map_err(|error| format!("invalid repository {}: {error}", self.directory.display()))?;
+            .with_context(|| format!("invalid repository {}", self.directory.display()))?;
         let root_version = |path: &Path| {
             let name = path.file_name()?.to_str()?;
             name.strip_suffix(".root.json")?.parse::<u64>().ok()
@@ -87,22 +85,22 @@ impl LocalRepository {
             Some((root_version(&path)?, path))
         });
         let newest = roots.max();
-        let newest = newest.ok_or_else(|| format!("no root.json in {}", metadata.display()))?;
+        let newest = newest.with_context(|| format!("no root.json in {}", metadata.display()))?;
         Ok(newest.1)
     }
 
     /// Returns the metadata files that a client needs to get from any root to the newest releases,
     /// by name.
-    pub fn newest_metadata(&self) -> CommandResult<BTreeMap<String, String>> {
+    pub fn newest_metadata(&self) -> anyhow::Result<BTreeMap<String, String>> {
         let directory = self.metadata_dir();
-        let read_error = |error| format!("{}: {error}", directory.display());
+        let location = || directory.display().to_string();
         let mut names = Vec::new();
-        for entry in fs::read_dir(&directory).map_err(read_error)? {
-            let name = entry.map_err(read_error)?.file_name();
+        for entry in fs::read_dir(&directory).with_context(location)? {
+            let name = entry.with_context(location)?.file_name();
             names.push(name.to_string_lossy().into_owned());
         }
         let read = |name: String| {
-            let text = fs::read_to_string(directory.join(&name)).map_err(read_error)?;
+            let text = fs::read_to_string(directory.join(&name)).with_context(location)?;
             Ok((name, text))
         };
         newest(names).into_iter().map(read).collect()
@@ -115,12 +113,10 @@ impl LocalRepository {
         manifest: &Manifest,
         keys: &[PathBuf],
         validity: Duration,
-    ) -> CommandResult<()> {
-        let mut target = Target::from_path(file)
-            .await
-            .map_err(|error| format_chain(&error))?;
+    ) -> anyhow::Result<()> {
+        let mut target = Target::from_path(file).await.map_err(tuf_error)?;
         let sha256 = hex::encode(&target.hashes.sha256).parse();
-        let sha256: Digest = sha256.map_err(|_| "invalid SHA-256 digest".to_owned())?;
+        let sha256: Digest = sha256.map_err(|_| anyhow!("invalid SHA-256 digest"))?;
         // If the file is an archive, the manifest holds the digest of the binary inside it.
         let sha256 = manifest.program.unwrap_or(sha256);
         let name = format!(
@@ -133,16 +129,14 @@ impl LocalRepository {
         let previous = existing.iter().find(|existing| existing.name == name);
         if previous.is_some_and(|previous| previous.program != sha256) {
             let version = &manifest.version;
-            return Err(format!(
-                "{version} is already signed with a different binary; use a new version number"
-            ));
+            bail!("{version} is already signed with a different binary; use a new version number");
         }
         let conflicting = |existing: &&ExistingRelease| {
             existing.program == sha256 && existing.manifest.version != manifest.version
         };
         if let Some(conflicting) = existing.iter().find(conflicting) {
             let version = &conflicting.manifest.version;
-            return Err(format!("this binary is already signed as {version}"));
+            bail!("this binary is already signed as {version}");
         }
         // If the release is signed again, merge in its earlier manifest.
         let manifest = &match previous {
@@ -154,27 +148,25 @@ impl LocalRepository {
             .iter()
             .any(|entry| !entry.has_subject(&sha256))
         {
-            return Err(format!(
+            bail!(
                 "a certificate does not match {}: either its builder produced a different binary from the source, or \
                  the certificate is for another release",
                 file.display()
-            ));
+            );
         }
         // Store the manifest in the target, copy the file and sign.
-        let custom = serde_json::to_value(manifest).map_err(|error| error.to_string())?;
+        let custom = serde_json::to_value(manifest)?;
         let Value::Object(custom) = custom else {
-            return Err("the manifest must be a JSON object".to_owned());
+            bail!("the manifest must be a JSON object");
         };
         target.custom = custom.into_iter().collect();
         let digest = hex::encode(&target.hashes.sha256);
         let path = self.directory.join(format!("targets/{digest}.{name}"));
-        let name = TargetName::new(name).map_err(|error| format_chain(&error))?;
+        let name = TargetName::new(name).map_err(tuf_error)?;
         let is_new = !path.exists();
-        let copied = fs::copy(file, &path);
-        copied.map_err(|error| format!("failed to copy {}: {error}", file.display()))?;
+        fs::copy(file, &path).with_context(|| format!("failed to copy {}", file.display()))?;
         let added = self.edit(keys, validity, |editor| {
-            let added = editor.add_target(name, target);
-            added.map_err(|error| format_chain(&error)).map(drop)
+            editor.add_target(name, target).map_err(tuf_error).map(drop)
         });
         let added = added.await;
         if added.is_err() && is_new {
@@ -191,7 +183,7 @@ impl LocalRepository {
         why: &str,
         keys: &[PathBuf],
         validity: Duration,
-    ) -> CommandResult<()> {
+    ) -> anyhow::Result<()> {
         self.set_manifest_field(version, "revoked", why, keys, validity)
             .await
     }
@@ -202,24 +194,22 @@ impl LocalRepository {
         version: &Version,
         keys: &[PathBuf],
         validity: Duration,
-    ) -> CommandResult<()> {
+    ) -> anyhow::Result<()> {
         let (repository, _) = self.load().await?;
         let targets = self.targets_of(&repository, version)?;
         let existing = ExistingRelease::all(&repository);
         let mut manifests = existing.iter().map(|release| &release.manifest);
         // Clusters learn of both only from the release's own entry.
         if manifests.any(|it| it.version == *version && (it.irreversible || it.revoked.is_some())) {
-            return Err(format!(
+            bail!(
                 "{version} is irreversible or revoked, and must stay listed so that older clusters learn of that"
-            ));
+            );
         }
         self.edit(keys, validity, |editor| {
-            targets.iter().try_for_each(|(name, _)| {
-                editor
-                    .remove_target(name)
-                    .map(drop)
-                    .map_err(|error| format_chain(&error))
-            })
+            for (name, _) in &targets {
+                editor.remove_target(name).map_err(tuf_error)?;
+            }
+            Ok(())
         })
         .await?;
         for (name, target) in targets {
@@ -227,8 +217,7 @@ impl LocalRepository {
             let path = self
                 .directory
                 .join(format!("targets/{digest}.{}", name.resolved()));
-            crate::storage::files::remove_durably(&path)
-                .map_err(|error| format!("{error}: {}", error.source))?;
+            crate::storage::files::remove_durably(&path)?;
         }
         Ok(())
     }
@@ -240,12 +229,12 @@ impl LocalRepository {
         replacement: &Version,
         keys: &[PathBuf],
         validity: Duration,
-    ) -> CommandResult<()> {
+    ) -> anyhow::Result<()> {
         let (repository, _) = self.load().await?;
         // The replacement must exist.
         self.targets_of(&repository, replacement)?;
         if version == replacement {
-            return Err(format!("{version} cannot supersede itself"));
+            bail!("{version} cannot supersede itself");
         }
         let replacement = replacement.to_string();
         self.set_manifest_field(version, "superseded_by", &replacement, keys, validity)
@@ -257,7 +246,7 @@ impl LocalRepository {
         &self,
         repository: &tough::Repository,
         version: &Version,
-    ) -> CommandResult<Vec<(TargetName, Target)>> {
+    ) -> anyhow::Result<Vec<(TargetName, Target)>> {
         let has_version = |target: &Target| {
             let custom = serde_json::to_value(&target.custom).unwrap_or_default();
             Manifest::read(custom).is_ok_and(|manifest| manifest.version == *version)
@@ -269,13 +258,9 @@ impl LocalRepository {
             .map(|(name, target)| (name.clone(), target.clone()))
             .collect();
         if targets.is_empty() {
-            Err(format!(
-                "{} has no release {version}",
-                self.directory.display()
-            ))
-        } else {
-            Ok(targets)
+            bail!("{} has no release {version}", self.directory.display());
         }
+        Ok(targets)
     }
 
     /// Sets a manifest field on every target of a version and signs the result.
@@ -286,16 +271,14 @@ impl LocalRepository {
         value: &str,
         keys: &[PathBuf],
         validity: Duration,
-    ) -> CommandResult<()> {
+    ) -> anyhow::Result<()> {
         let (repository, _) = self.load().await?;
         let targets = self.targets_of(&repository, version)?;
         self.edit(keys, validity, |editor| {
             for (name, mut target) in targets {
                 let value = Value::String(value.to_owned());
                 target.custom.insert(field.to_owned(), value);
-                editor
-                    .add_target(name, target)
-                    .map_err(|error| format_chain(&error))?;
+                editor.add_target(name, target).map_err(tuf_error)?;
             }
             Ok(())
         })
@@ -303,7 +286,7 @@ impl LocalRepository {
     }
 
     /// Signs the current contents again with a new expiry time.
-    pub async fn renew(&self, keys: &[PathBuf], validity: Duration) -> CommandResult<()> {
+    pub async fn renew(&self, keys: &[PathBuf], validity: Duration) -> anyhow::Result<()> {
         self.edit(keys, validity, |_| Ok(())).await
     }
 
@@ -312,28 +295,28 @@ impl LocalRepository {
         &self,
         keys: &[PathBuf],
         validity: Duration,
-        change: impl FnOnce(&mut RepositoryEditor) -> CommandResult<()>,
-    ) -> CommandResult<()> {
+        change: impl FnOnce(&mut RepositoryEditor) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         let (repository, root) = self.load().await?;
         let expires = repository.root().signed.expires;
         if expires <= self.now() {
-            return Err(format!(
+            bail!(
                 "the repository's root expired at {expires}, so no cluster would accept this. Renew it with \
                  `aegis-updates release rotate {} --root-key FILE --key FILE`",
                 self.directory.display()
-            ));
+            );
         }
         let version = next_version(&repository);
         let editor = RepositoryEditor::from_repo(root, repository).await;
-        let mut editor = editor.map_err(|error| format_chain(&error))?;
+        let mut editor = editor.map_err(tuf_error)?;
         change(&mut editor)?;
         self.sign(editor, version, keys, validity).await
     }
 
     /// Loads the repository and returns it with the path of its newest root.
-    pub(super) async fn load(&self) -> CommandResult<(tough::Repository, PathBuf)> {
+    pub(super) async fn load(&self) -> anyhow::Result<(tough::Repository, PathBuf)> {
         let root = self.root_path()?;
-        let text = fs::read(&root).map_err(|error| format!("{}: {error}", root.display()))?;
+        let text = fs::read(&root).with_context(|| root.display().to_string())?;
         let directory_url = |name: &str| {
             let path = self.directory.join(name);
             let path = fs::canonicalize(&path).or_else(|error| match error.kind() {
@@ -342,8 +325,8 @@ impl LocalRepository {
                 }
                 _ => Err(error),
             });
-            let path = path.map_err(|error| format!("{}: {error}", self.directory.display()))?;
-            Url::from_directory_path(&path).map_err(|()| format!("invalid path {}", path.display()))
+            let path = path.with_context(|| self.directory.display().to_string())?;
+            Url::from_directory_path(&path).map_err(|()| anyhow!("invalid path {}", path.display()))
         };
         // Accept expired metadata, so that it can be renewed.
         let loaded =
@@ -351,7 +334,7 @@ impl LocalRepository {
                 .expiration_enforcement(ExpirationEnforcement::Unsafe)
                 .load()
                 .await;
-        Ok((loaded.map_err(|error| format_chain(&error))?, root))
+        Ok((loaded.map_err(tuf_error)?, root))
     }
 
     /// Signs and writes the targets, snapshot and timestamp metadata with this version.
@@ -361,30 +344,24 @@ impl LocalRepository {
         version: NonZeroU64,
         keys: &[PathBuf],
         validity: Duration,
-    ) -> CommandResult<()> {
+    ) -> anyhow::Result<()> {
         let expires = expiry_after(self.now(), validity)?;
         editor
             .snapshot_version(version)
             .snapshot_expires(expires)
             .timestamp_version(version)
             .timestamp_expires(expires);
-        let targets = editor.targets_version(version);
-        let targets = targets.map_err(|error| format_chain(&error))?;
-        let targets = targets.targets_expires(expires);
-        targets.map_err(|error| format_chain(&error)).map(drop)?;
+        editor.targets_version(version).map_err(tuf_error)?;
+        editor.targets_expires(expires).map_err(tuf_error)?;
         let signed = editor.sign(&key_sources(keys)).await;
         let signed = signed.map_err(|error| match error {
             tough::error::Error::SigningKeysNotFound { .. }
             | tough::error::Error::KeysNotFoundInRoot { .. } => {
-                "this key is not authorized to sign releases; pass the repository's current signing key with `--key`"
-                    .to_owned()
+                anyhow!("this key is not authorized to sign releases; pass the repository's current signing key with `--key`")
             }
-            error => format_chain(&error),
+            error => tuf_error(error),
         })?;
-        signed
-            .write(self.metadata_dir())
-            .await
-            .map_err(|error| format_chain(&error))
+        signed.write(self.metadata_dir()).await.map_err(tuf_error)
     }
 }
 
@@ -455,8 +432,13 @@ pub(super) fn key_sources(keys: &[PathBuf]) -> Vec<Box<dyn KeySource>> {
 }
 
 /// Returns the expiry time for this validity period, in whole seconds as TUF requires.
-pub(super) fn expiry_after(now: Timestamp, validity: Duration) -> CommandResult<Timestamp> {
+pub(super) fn expiry_after(now: Timestamp, validity: Duration) -> anyhow::Result<Timestamp> {
     let expiry = now.as_second().checked_add_unsigned(validity.as_secs());
     let expiry = expiry.and_then(|expiry| Timestamp::from_second(expiry).ok());
-    expiry.ok_or_else(|| "the expiry time is too far in the future".to_owned())
+    expiry.context("the expiry time is too far in the future")
+}
+
+/// Converts an error from `tough`, whose messages include some of their causes but not all.
+pub(super) fn tuf_error(error: impl std::error::Error) -> anyhow::Error {
+    anyhow!(format_chain(&error))
 }

@@ -8,6 +8,7 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::releases::builders::Build;
 use aegis_updates_core::releases::certificate::{Certificate, pre_auth_encoding};
 use aegis_updates_core::releases::enclave::TeeAttestation;
+use anyhow::{Context as _, bail};
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::Ed25519KeyPair;
 use rcgen::KeyPair;
@@ -17,8 +18,7 @@ use tough::async_trait;
 use tough::key_source::KeySource;
 use tough::sign::{Sign, parse_keypair};
 
-use super::editor::CommandResult;
-use crate::binary::verify::digest_of;
+use crate::storage::digests::digest_of;
 use crate::storage::files::write_durably;
 
 /// A PKCS #8 private key in a PEM file, the format that `openssl genpkey -algorithm ed25519`
@@ -54,17 +54,16 @@ impl KeySource for KeyFile {
 
 /// Generates an Ed25519 key that only this user can read, writes the public key to `FILE.pub` and
 /// returns that path. Never overwrites an existing private key.
-pub fn keygen(path: &Path) -> CommandResult<PathBuf> {
+pub fn keygen(path: &Path) -> anyhow::Result<PathBuf> {
     if path.exists() {
-        return Err(format!(
+        bail!(
             "{} already exists; refusing to overwrite a key",
             path.display()
-        ));
+        );
     }
     // Use PKCS #8 version 1, because OpenSSL 3.0 cannot read version 2.
-    let key = Ed25519KeyPair::generate_pkcs8v1(&SystemRandom::new())
-        .map_err(|error| error.to_string())?;
-    let key = KeyPair::try_from(key.as_ref()).map_err(|error| error.to_string())?;
+    let key = Ed25519KeyPair::generate_pkcs8v1(&SystemRandom::new())?;
+    let key = KeyPair::try_from(key.as_ref())?;
     let mut public = path.as_os_str().to_owned();
     public.push(".pub");
     let public = PathBuf::from(public);
@@ -73,8 +72,7 @@ pub fn keygen(path: &Path) -> CommandResult<PathBuf> {
         (&public, key.public_key_pem(), 0o644),
     ];
     for (path, text, mode) in files {
-        let written = write_durably(path, text.as_bytes(), mode);
-        written.map_err(|error| format!("{error}: {}", error.source))?;
+        write_durably(path, text.as_bytes(), mode)?;
     }
     Ok(public)
 }
@@ -85,7 +83,7 @@ pub async fn certify(
     builder: &str,
     (source, commit): (&str, &str),
     key: &Path,
-) -> CommandResult<Certificate> {
+) -> anyhow::Result<Certificate> {
     let build = Build {
         file: digest(file)?,
         builder,
@@ -102,7 +100,7 @@ pub async fn attest(
     verifier: &str,
     evidence: &Path,
     key: &Path,
-) -> CommandResult<Certificate> {
+) -> anyhow::Result<Certificate> {
     let attestation = TeeAttestation {
         file: digest(file)?,
         verifier,
@@ -112,24 +110,24 @@ pub async fn attest(
 }
 
 /// Returns the SHA-256 digest of the file at `path`.
-pub fn digest(path: &Path) -> CommandResult<Digest> {
+pub fn digest(path: &Path) -> anyhow::Result<Digest> {
     let digest = fs::File::open(path).and_then(|file| digest_of(&file));
-    digest.map_err(|error| format!("{}: {error}", path.display()))
+    digest.with_context(|| path.display().to_string())
 }
 
 async fn sign_statement(
     statement: serde_json::Result<Vec<u8>>,
     key: &Path,
-) -> CommandResult<Certificate> {
-    let statement = statement.map_err(|error| error.to_string())?;
+) -> anyhow::Result<Certificate> {
+    let statement = statement?;
     let signature = signature(key, &pre_auth_encoding(&statement)).await?;
     Ok(Certificate::signed(&statement, &signature))
 }
 
 /// Signs `message` with the private key in the file `key`.
-pub async fn signature(key: &Path, message: &[u8]) -> CommandResult<Vec<u8>> {
+pub async fn signature(key: &Path, message: &[u8]) -> anyhow::Result<Vec<u8>> {
     let key = KeyFile(key.to_owned()).as_sign().await;
-    let key = key.map_err(|error| error.to_string())?;
+    let key = key.map_err(anyhow::Error::msg)?;
     let signature = key.sign(message, &SystemRandom::new()).await;
-    signature.map_err(|error| error.to_string())
+    signature.map_err(anyhow::Error::msg)
 }

@@ -215,7 +215,7 @@ impl Keyring {
     fn attestation_policy(&self) -> Result<AttestationPolicy, Error> {
         Ok(AttestationPolicy {
             builders: self.builders()?,
-            verifiers: public_keys(&self.verifiers).map_err(Error::Verifiers)?,
+            verifiers: public_keys(&self.verifiers, Error::Verifiers)?,
             rebuilt: self.rebuilt.as_deref().map(rebuilt).transpose()?,
         })
     }
@@ -224,7 +224,7 @@ impl Keyring {
     /// configured.
     pub fn builders(&self) -> Result<Option<Builders>, Error> {
         // The keys form a set, so the same key in two files counts as one builder.
-        let keys = public_keys(&self.builders).map_err(Error::Builders)?;
+        let keys = public_keys(&self.builders, Error::Builders)?;
         let Some(key_count) = NonZeroUsize::new(keys.len()) else {
             return Ok(None);
         };
@@ -300,12 +300,15 @@ fn rebuilt(list: &Path) -> Result<BTreeSet<Digest>, Error> {
     Ok(first_words.filter_map(|word| word.parse().ok()).collect())
 }
 
-fn public_keys(files: &[PathBuf]) -> Result<BTreeSet<Vec<u8>>, String> {
+fn public_keys(
+    files: &[PathBuf],
+    invalid: fn(String) -> Error,
+) -> Result<BTreeSet<Vec<u8>>, Error> {
     let key = |path: &PathBuf| {
         let key = crate::storage::files::read_pem(path)
             .map_err(pem::Error::Io)
             .and_then(|text| SubjectPublicKeyInfoDer::from_pem_slice(text.as_bytes()));
-        let key = key.map_err(|error| format!("{}: {error}", path.display()))?;
+        let key = key.map_err(|error| invalid(format!("{}: {error}", path.display())))?;
         Ok(key.to_vec())
     };
     files.iter().map(key).collect()

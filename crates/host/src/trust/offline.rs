@@ -3,24 +3,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
-use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::limits::METADATA_SIZE_MAX;
+use anyhow::{Context as _, bail};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use semver::Version;
 use tempfile::NamedTempFile;
 
-use super::editor::{CommandResult, LocalRepository, newest};
+use super::editor::{LocalRepository, newest};
 use crate::binary::archive;
 
 impl LocalRepository {
     /// Returns the relative paths of a version's files, one for each platform.
-    async fn version_files(&self, version: &Version) -> CommandResult<Vec<PathBuf>> {
+    async fn version_files(&self, version: &Version) -> anyhow::Result<Vec<PathBuf>> {
         let (repository, _) = self.load().await?;
         let files = self.targets_of(&repository, version)?.into_iter();
         let files = files.map(|(name, target)| {
@@ -32,17 +32,17 @@ impl LocalRepository {
 }
 
 /// Returns the newest metadata in an offline copy, by file name.
-pub fn metadata(copy: &Path) -> CommandResult<BTreeMap<String, String>> {
+pub fn metadata(copy: &Path) -> anyhow::Result<BTreeMap<String, String>> {
     let copy_name = copy.display();
     if copy.join("metadata").is_dir() {
         return LocalRepository::new(copy.to_owned()).newest_metadata();
     }
     if copy.is_dir() {
-        return Err(format!(
+        bail!(
             "{copy_name} is not a release repository; specify the directory that contains `metadata` and `targets`"
-        ));
+        );
     }
-    let file = File::open(copy).map_err(|error| format!("{copy_name}: {error}"))?;
+    let file = File::open(copy).with_context(|| copy_name.to_string())?;
     let mut files = BTreeMap::new();
     let result = archive::for_each_file(&file, |name, bytes| {
         if let Some(name) = metadata_file_name(name) {
@@ -51,11 +51,11 @@ pub fn metadata(copy: &Path) -> CommandResult<BTreeMap<String, String>> {
         // `None` continues with the next file.
         Ok(None::<()>)
     });
-    result.map_err(|error| format!("{copy_name}: {error}"))?;
+    result.with_context(|| copy_name.to_string())?;
     if files.is_empty() {
-        return Err(format!(
+        bail!(
             "{copy_name} is not a release repository; the archive must contain the `metadata` and `targets` directories"
-        ));
+        );
     }
     let names = newest(files.keys().cloned());
     Ok(names
@@ -66,13 +66,13 @@ pub fn metadata(copy: &Path) -> CommandResult<BTreeMap<String, String>> {
 
 /// Returns the digests of the release files in an offline copy. They are taken from the file names
 /// and are not verified.
-pub fn files(copy: &Path) -> CommandResult<BTreeSet<Digest>> {
+pub fn files(copy: &Path) -> anyhow::Result<BTreeSet<Digest>> {
     let mut digests = BTreeSet::new();
     let mut collect_digest = |path: &Path| {
         let name = path.file_name().and_then(OsStr::to_str);
         digests.extend(name.and_then(|name| name.split('.').next()?.parse::<Digest>().ok()));
     };
-    let read_error = |error: &dyn Display| format!("{}: {error}", copy.display());
+    let location = || copy.display().to_string();
     if copy.is_dir() {
         let entries = std::fs::read_dir(copy.join("targets"))
             .into_iter()
@@ -81,49 +81,44 @@ pub fn files(copy: &Path) -> CommandResult<BTreeSet<Digest>> {
             .flatten()
             .for_each(|entry| collect_digest(&entry.path()));
     } else {
-        let file = File::open(copy).map_err(|error| read_error(&error))?;
+        let file = File::open(copy).with_context(location)?;
         let result = archive::for_each_file(&file, |name, _| {
             collect_digest(name);
             Ok(None::<()>)
         });
-        result.map_err(|error| read_error(&error))?;
+        result.with_context(location)?;
     }
     Ok(digests)
 }
 
 /// Writes a repository's newest metadata and the files of one version to the archive `out`,
 /// atomically.
-pub async fn pack(repository: &Path, version: &Version, out: &Path) -> CommandResult<()> {
+pub async fn pack(repository: &Path, version: &Version, out: &Path) -> anyhow::Result<()> {
     if out.exists() {
-        return Err(format!(
-            "{} already exists; choose another file name",
-            out.display()
-        ));
+        bail!("{} already exists; choose another file name", out.display());
     }
     let editor = LocalRepository::new(repository.to_owned());
     let targets = editor.version_files(version).await?;
     let metadata = editor.newest_metadata()?.into_keys();
     let metadata = metadata.map(|name| Path::new("metadata").join(name));
-    let write_error = |error: io::Error| format!("{}: {error}", out.display());
+    let location = || out.display().to_string();
     let out_dir = std::path::absolute(out)
-        .map_err(write_error)?
+        .with_context(location)?
         .with_file_name("");
-    let temp_file = NamedTempFile::new_in(out_dir).map_err(write_error)?;
+    let temp_file = NamedTempFile::new_in(out_dir).with_context(location)?;
     let mut packed = tar::Builder::new(GzEncoder::new(&temp_file, Compression::fast()));
     for name in metadata.chain(targets) {
         let path = repository.join(&name);
         let added = packed.append_path_with_name(&path, &name);
-        added
-            .map_err(|error| format!("failed to add {} to the archive: {error}", path.display()))?;
+        added.with_context(|| format!("failed to add {} to the archive", path.display()))?;
     }
     let finished = packed.into_inner().and_then(GzEncoder::finish);
     finished
         .and_then(|file| file.as_file().sync_all())
-        .map_err(write_error)?;
+        .with_context(location)?;
     let persisted = temp_file.persist_noclobber(out);
-    persisted
-        .map(drop)
-        .map_err(|error| write_error(error.error))
+    persisted.map_err(io::Error::from).with_context(location)?;
+    Ok(())
 }
 
 /// Returns the file name if `path` is a JSON file in a `metadata` directory.
@@ -194,6 +189,7 @@ mod tests {
         assert!(
             metadata(&other)
                 .unwrap_err()
+                .to_string()
                 .contains("not a release repository")
         );
     }

@@ -9,31 +9,33 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_core::base::digest::Digest;
+use anyhow::{Context as _, bail};
 use tempfile::NamedTempFile;
 
-use super::editor::CommandResult;
 use super::keys::digest;
-use super::verify::format_chain;
 use crate::storage::files::{entries, parent};
 
 const TIMESTAMP: &str = "metadata/timestamp.json";
 
 /// Copies the new files and returns a one-line summary. Fails without changing anything if `to` has
 /// metadata that `from` lacks.
-pub fn publish(from: &Path, to: &Path) -> CommandResult<String> {
+pub fn publish(from: &Path, to: &Path) -> anyhow::Result<String> {
     if !from.join(TIMESTAMP).is_file() {
-        return Err(format!(
+        bail!(
             "{} is not a release repository; create one with \
              `aegis-updates release init DIRECTORY --root-key ROOT_KEY --key KEY`",
             from.display()
-        ));
+        );
     }
-    let differs = |name: &PathBuf| digest(&from.join(name)) != digest(&to.join(name));
+    let differs = |name: &PathBuf| match (digest(&from.join(name)), digest(&to.join(name))) {
+        (Ok(source), Ok(published)) => source != published,
+        _ => from != to,
+    };
     if let Some(name) = immutable_files(to, "metadata")?.into_iter().find(differs) {
-        return Err(format!(
+        bail!(
             "{} comes from another repository or from a newer copy of this one; sign and publish from that copy",
             to.join(name).display()
-        ));
+        );
     }
     let all = [
         immutable_files(from, "targets")?,
@@ -43,8 +45,7 @@ pub fn publish(from: &Path, to: &Path) -> CommandResult<String> {
     let new_files: Vec<PathBuf> = all.into_iter().flatten().filter(differs).collect();
     for name in &new_files {
         let target = to.join(name);
-        copy(&from.join(name), &target)
-            .map_err(|error| format!("{}: {error}", target.display()))?;
+        copy(&from.join(name), &target).with_context(|| target.display().to_string())?;
     }
     Ok(format!(
         "published to {}; new files: {}",
@@ -55,7 +56,7 @@ pub fn publish(from: &Path, to: &Path) -> CommandResult<String> {
 
 /// Lists the immutable files in a subdirectory: those whose names start with a version or a digest.
 /// This excludes a key file that was left there.
-fn immutable_files(repository: &Path, subdirectory: &str) -> CommandResult<Vec<PathBuf>> {
+fn immutable_files(repository: &Path, subdirectory: &str) -> anyhow::Result<Vec<PathBuf>> {
     let directory = repository.join(subdirectory);
     if !directory.exists() {
         return Ok(Vec::new());
@@ -67,7 +68,7 @@ fn immutable_files(repository: &Path, subdirectory: &str) -> CommandResult<Vec<P
             || prefix.parse::<Digest>().is_ok();
         is_immutable.then(|| Path::new(subdirectory).join(name))
     };
-    let all = entries(&directory).map_err(|error| format_chain(&error))?;
+    let all = entries(&directory)?;
     Ok(all.iter().filter_map(relative_path_if_immutable).collect())
 }
 
@@ -124,6 +125,7 @@ mod tests {
         assert!(
             publish(&stale_copy, &web)
                 .unwrap_err()
+                .to_string()
                 .contains("newer copy")
         );
         assert_eq!(published_timestamp(), "2");

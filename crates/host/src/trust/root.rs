@@ -6,6 +6,7 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::{Context as _, bail};
 use aws_lc_rs::rand::SystemRandom;
 use tough::editor::RepositoryEditor;
 use tough::editor::signed::SignedRole;
@@ -14,9 +15,8 @@ use tough::schema::decoded::{Decoded, Hex};
 use tough::schema::key::Key;
 use tough::schema::{KeyHolder, RoleKeys, RoleType, Root};
 
-use super::editor::{CommandResult, LocalRepository, expiry_after, key_sources, next_version};
+use super::editor::{LocalRepository, expiry_after, key_sources, next_version, tuf_error};
 use super::keys::KeyFile;
-use super::verify::format_chain;
 
 const TUF_SPEC_VERSION: &str = "1.0.0";
 
@@ -29,14 +29,14 @@ impl LocalRepository {
         threshold: u64,
         keys: &[PathBuf],
         validity: Duration,
-    ) -> CommandResult<PathBuf> {
+    ) -> anyhow::Result<PathBuf> {
         if self.metadata_dir().exists() {
-            return Err(format!(
+            bail!(
                 "{} already contains a release repository",
                 self.directory.display()
-            ));
+            );
         }
-        let threshold = NonZeroU64::new(threshold).ok_or("the threshold must be at least 1")?;
+        let threshold = NonZeroU64::new(threshold).context("the threshold must be at least 1")?;
         let mut root = Root {
             spec_version: TUF_SPEC_VERSION.to_owned(),
             consistent_snapshot: true,
@@ -59,17 +59,15 @@ impl LocalRepository {
         let signed = sign_root(root.clone(), &root, root_keys, "--root-key").await?;
         self.write_root(signed).await?;
         let root = self.root_path()?;
-        let editor = RepositoryEditor::new(&root)
-            .await
-            .map_err(|error| format_chain(&error))?;
+        let editor = RepositoryEditor::new(&root).await.map_err(tuf_error)?;
         self.sign(editor, NonZeroU64::MIN, keys, validity).await?;
         Ok(root)
     }
 
-    async fn write_root(&self, root: SignedRole<Root>) -> CommandResult<()> {
+    async fn write_root(&self, root: SignedRole<Root>) -> anyhow::Result<()> {
         // `true` selects consistent snapshots, so the file is named `N.root.json`.
         let written = root.write(self.metadata_dir(), true).await;
-        written.map_err(|error| format_chain(&error))
+        written.map_err(tuf_error)
     }
 
     /// Renews the root, and replaces the release signing keys with `keys`. Clients learn of them by
@@ -79,7 +77,7 @@ impl LocalRepository {
         root_keys: &[PathBuf],
         keys: &[PathBuf],
         validity: Duration,
-    ) -> CommandResult<()> {
+    ) -> anyhow::Result<()> {
         self.rotate_root(root_keys, &[], keys, validity).await
     }
 
@@ -91,7 +89,7 @@ impl LocalRepository {
         new_root_keys: &[PathBuf],
         keys: &[PathBuf],
         validity: Duration,
-    ) -> CommandResult<()> {
+    ) -> anyhow::Result<()> {
         let (repository, _) = self.load().await?;
         let version = next_version(&repository);
         let mut root = repository.root().signed.clone();
@@ -118,11 +116,11 @@ impl LocalRepository {
             let by_new_keys =
                 sign_root(root.clone(), &root, new_root_keys, "--new-root-key").await?;
             let by_both = by_new_keys.add_old_signatures(signed.signed().signatures.clone());
-            signed = by_both.map_err(|error| format_chain(&error))?;
+            signed = by_both.map_err(tuf_error)?;
         }
         self.write_root(signed).await?;
         let editor = RepositoryEditor::from_repo(self.root_path()?, repository).await;
-        let editor = editor.map_err(|error| format_chain(&error))?;
+        let editor = editor.map_err(tuf_error)?;
         self.sign(editor, version, keys, validity).await
     }
 }
@@ -140,7 +138,7 @@ async fn sign_root(
     authority: &Root,
     keys: &[PathBuf],
     flag: &str,
-) -> CommandResult<SignedRole<Root>> {
+) -> anyhow::Result<SignedRole<Root>> {
     let mut authorized_key_ids = BTreeSet::new();
     for file in keys {
         let id = load_key_id(file).await?.0;
@@ -151,19 +149,19 @@ async fn sign_root(
     }
     let (needed, given) = (root_threshold(authority).get(), authorized_key_ids.len());
     if (given as u64) < needed {
-        return Err(format!(
+        bail!(
             "not enough root keys: {needed} required, {given} of those given are current; pass the repository's root keys with `{flag}`"
-        ));
+        );
     }
     let (holder, signers) = (KeyHolder::Root(authority.clone()), key_sources(keys));
     let signed = SignedRole::new(root, &holder, &signers, &SystemRandom::new()).await;
-    signed.map_err(|error| format_chain(&error))
+    signed.map_err(tuf_error)
 }
 
-async fn load_key_id(file: &Path) -> CommandResult<(Decoded<Hex>, Key)> {
+async fn load_key_id(file: &Path) -> anyhow::Result<(Decoded<Hex>, Key)> {
     let key = KeyFile(file.to_owned()).as_sign().await;
-    let key = key.map_err(|error| error.to_string())?.tuf_key();
-    let id = key.key_id().map_err(|error| format_chain(&error))?;
+    let key = key.map_err(anyhow::Error::msg)?.tuf_key();
+    let id = key.key_id().map_err(tuf_error)?;
     Ok((id, key))
 }
 
@@ -173,7 +171,7 @@ async fn assign_keys(
     role: RoleType,
     files: &[PathBuf],
     threshold: NonZeroU64,
-) -> CommandResult<()> {
+) -> anyhow::Result<()> {
     let mut keyids = Vec::new();
     for file in files {
         let (id, key) = load_key_id(file).await?;
@@ -185,9 +183,7 @@ async fn assign_keys(
     }
     if (keyids.len() as u64) < threshold.get() {
         let key_count = keyids.len();
-        return Err(format!(
-            "the {role} role needs {threshold} distinct keys, but has {key_count}"
-        ));
+        bail!("the {role} role needs {threshold} distinct keys, but has {key_count}");
     }
     let keys = RoleKeys {
         keyids,

@@ -2,9 +2,9 @@
 //! a release may be installed.
 //!
 //! The `tough` crate runs the client workflow of The Update Framework (TUF) 1.0. It follows the
-//! chain of roots (the files that list the trusted keys) from the trusted one, and then checks the
-//! signatures and versions of the timestamp, snapshot and targets metadata. Expiry is checked here
-//! instead, against the Raft log's wall time.
+//! chain of roots from the trusted one, and then checks the signatures and versions of the
+//! timestamp, snapshot and targets metadata. Expiry is checked here instead, against the Raft log's
+//! wall time.
 //!
 //! The attestation policy is the evidence about a build that this host requires, such as
 //! certificates from independent builders.
@@ -301,7 +301,7 @@ fn earliest_expiry(loaded: &tough::Repository) -> (u64, RoleType, String) {
 ///
 /// Pre-releases are excluded, because they must be requested by name. An older release, even a
 /// superseded one, is included only as a step for clusters that are too old for the newer ones. A
-/// release that is limited to a cohort (a named group of clusters) does not hide older releases.
+/// release that is limited to a cohort does not hide older releases.
 fn automatic_offers(releases: &[SignedRelease]) -> Vec<Release> {
     let (mut offers, mut newer): (_, Option<&Manifest>) = (Vec::new(), None);
     for release in releases {

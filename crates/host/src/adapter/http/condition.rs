@@ -1,5 +1,6 @@
 //! A test of a value in a response, as written in the `condition` of an endpoint.
 
+use anyhow::{Context as _, anyhow};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -45,7 +46,7 @@ impl Condition {
 
     /// Returns whether `response` meets the condition. Fails if a value is missing, because the
     /// result is then unknown.
-    pub(super) fn holds(&self, response: &Value) -> Result<bool, String> {
+    pub(super) fn holds(&self, response: &Value) -> anyhow::Result<bool> {
         let value = match text_at(response, &self.pointer) {
             Ok(value) => value,
             Err(why) => return self.if_missing.ok_or(why),
@@ -53,7 +54,7 @@ impl Condition {
         if self.is_range() {
             let number: f64 = value
                 .parse()
-                .map_err(|_| format!("{} is not a number", self.pointer))?;
+                .map_err(|_| anyhow!("{} is not a number", self.pointer))?;
             // Some databases report an unknown lag as -1.
             let (least, most) = (self.at_least.unwrap_or(0), self.at_most.unwrap_or(u64::MAX));
             return Ok((least as f64..=most as f64).contains(&number));
@@ -76,11 +77,11 @@ pub(super) fn is_true(response: &Value, pointer: Option<&str>) -> bool {
 }
 
 /// Returns the value at `pointer` as text. A null counts as missing.
-pub(super) fn text_at(response: &Value, pointer: &str) -> Result<String, String> {
+pub(super) fn text_at(response: &Value, pointer: &str) -> anyhow::Result<String> {
     let value = response.pointer(pointer).filter(|value| !value.is_null());
     value
         .map(text)
-        .ok_or_else(|| format!("there is no value at {pointer}"))
+        .with_context(|| format!("there is no value at {pointer}"))
 }
 
 /// Values are compared as text, because APIs often quote booleans and large numbers.

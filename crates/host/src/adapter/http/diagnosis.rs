@@ -1,5 +1,7 @@
 //! Runs every read-only probe once and looks up the programs of all commands, for `doctor`.
 
+use anyhow::anyhow;
+
 use super::responses::Responses;
 use super::{Endpoint, Http};
 use crate::process::subprocess::{program_error, program_error_in};
@@ -40,6 +42,7 @@ impl Http {
         for ((key, _), endpoint) in probes.into_iter().zip(endpoints) {
             if let Some(endpoint) = endpoint
                 && let Err(problem) = self.check_probe(key, endpoint, &responses)
+                && let problem = format!("{problem:#}")
                 && problems.iter().all(|(_, known)| *known != problem)
             {
                 problems.push((key, problem));
@@ -73,17 +76,19 @@ impl Http {
         key: &str,
         endpoint: &Endpoint,
         responses: &Responses<'_>,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         match (key, &self.settings.member_pointers) {
             ("version", _) => responses.version().map(drop),
             ("leader", _) => responses.role().map(drop),
             ("caught_up", _) => responses.caught_up(),
             ("min_version", _) => responses.min_version(endpoint).map(drop),
             ("members" | "alarm", _) if responses.role().is_ok_and(|it| it.is_learner) => Ok(()),
-            ("members", Some(pointers)) => pointers.parse(responses.checked(endpoint)?).map(drop),
+            ("members", Some(pointers)) => {
+                Ok(pointers.parse(responses.checked(endpoint)?).map(drop)?)
+            }
             ("alarm", _) => self
                 .alarm_in(responses.checked(endpoint)?)
-                .map_or(Ok(()), Err),
+                .map_or(Ok(()), |alarm| Err(anyhow!(alarm))),
             _ => responses.checked(endpoint).map(drop),
         }
     }

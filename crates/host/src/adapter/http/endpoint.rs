@@ -196,7 +196,7 @@ impl Endpoint {
                 }
                 Err(Error::ConditionNotMet { url, found })
             }
-            Err(why) => Err(output.invalid(&why)),
+            Err(why) => Err(output.invalid(why)),
         }
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::Http;
 use super::condition::{is_true, text_at};
 use super::output::{Output, quote};
-use crate::adapter::Peer;
+use crate::adapter::{Error, Peer};
 
 /// JSON pointers into the `members` response. All but `list` are relative to one member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,16 +33,16 @@ pub struct MemberPointers {
 type ListedMember = (GroupMember, Option<String>);
 
 impl MemberPointers {
-    pub(super) fn parse(&self, output: &Output) -> Result<Vec<ListedMember>, String> {
+    pub(super) fn parse(&self, output: &Output) -> Result<Vec<ListedMember>, Error> {
         let list = output.value.pointer(&self.list).and_then(Value::as_array);
         let Some(list) = list.filter(|list| !list.is_empty()) else {
-            return Err(output.invalid("there is no list of members").to_string());
+            return Err(output.invalid("there is no list of members"));
         };
-        let members: Result<Vec<_>, String> = list.iter().map(|it| self.parse_entry(it)).collect();
-        members.map_err(|why| output.invalid(&why).to_string())
+        let members: anyhow::Result<Vec<_>> = list.iter().map(|it| self.parse_entry(it)).collect();
+        members.map_err(|why| output.invalid(why))
     }
 
-    fn parse_entry(&self, entry: &Value) -> Result<ListedMember, String> {
+    fn parse_entry(&self, entry: &Value) -> anyhow::Result<ListedMember> {
         let text = |pointer: &str| text_at(entry, pointer).ok().filter(|it| !it.is_empty());
         let id = text_at(entry, &self.id)?;
         let address = text(&self.address).map(|url| host_and_port(&url).to_owned());
@@ -75,12 +75,11 @@ impl Http {
         own_id: Option<&str>,
         peers: &[Peer],
         timeout: Duration,
-    ) -> Option<Result<Vec<GroupMember>, String>> {
+    ) -> Option<Result<Vec<GroupMember>, Error>> {
         let endpoint = self.settings.members.as_ref()?;
         let pointers = self.settings.member_pointers.as_ref()?;
         let started = Instant::now();
         let output = self.call_at(endpoint, None, timeout).await;
-        let output = output.map_err(|error| error.to_string());
         let listed = match output.and_then(|output| pointers.parse(&output)) {
             Ok(listed) => listed,
             Err(why) => return Some(Err(why)),
@@ -109,12 +108,12 @@ impl Http {
     }
 
     /// Returns the active alarms, if there are any.
-    pub(super) async fn read_alarm(&self, timeout: Duration) -> Result<Option<String>, String> {
+    pub(super) async fn read_alarm(&self, timeout: Duration) -> Result<Option<String>, Error> {
         let Some(endpoint) = &self.settings.alarm else {
             return Ok(None);
         };
-        let output = self.call_at(endpoint, None, timeout).await;
-        Ok(self.alarm_in(&output.map_err(|error| error.to_string())?))
+        let output = self.call_at(endpoint, None, timeout).await?;
+        Ok(self.alarm_in(&output))
     }
 
     pub(super) fn alarm_in(&self, output: &Output) -> Option<String> {

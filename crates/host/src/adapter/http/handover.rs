@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use anyhow::{Context as _, anyhow, bail};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -46,8 +47,13 @@ impl Http {
     }
 
     /// Whether the member at `remote`, or else this host's database, reports that it leads.
-    pub(crate) async fn leads(&self, remote: Option<&str>) -> Result<bool, String> {
+    pub(crate) async fn leads(&self, remote: Option<&str>) -> anyhow::Result<bool> {
         self.read_role(remote).await.map(|role| role.is_leader)
+    }
+
+    /// Like `leads`, but false if the role is unknown.
+    pub(crate) async fn is_known_leader(&self, remote: Option<&str>) -> bool {
+        self.leads(remote).await.unwrap_or(false)
     }
 
     /// Whether one of `peers` leads, even if the others have not joined its group yet.
@@ -68,9 +74,9 @@ impl Http {
     }
 
     /// Returns the possible transfers from this host's database. Fails if there is none.
-    pub(crate) async fn plan_handover(&self, candidates: &[Peer]) -> Result<Vec<Transfer>, String> {
+    pub(crate) async fn plan_handover(&self, candidates: &[Peer]) -> anyhow::Result<Vec<Transfer>> {
         if candidates.is_empty() {
-            return Err("every other node is drained or marked down".to_owned());
+            bail!("every other node is drained or marked down");
         }
         let own = self.read_role(None).await?;
         let successors = self.find_successors(&own, candidates).await?;
@@ -88,14 +94,14 @@ impl Http {
         own: &Peer,
         peers: &[Peer],
         unavailable: &BTreeSet<String>,
-    ) -> Result<Transfer, String> {
+    ) -> anyhow::Result<Transfer> {
         let mut leaders = self.read_roles(peers).await;
         leaders.retain(|(_, role)| role.is_leader);
         let [(leader, role)] = leaders.as_slice() else {
-            return Err(format!("{} members report that they lead", leaders.len()));
+            bail!("{} members report that they lead", leaders.len());
         };
         if unavailable.contains(&leader.name) {
-            return Err(format!("{} is drained or marked down", leader.name));
+            bail!("{} is drained or marked down", leader.name);
         }
         Ok(Transfer {
             from: Some(leader.address.clone()),
@@ -124,7 +130,7 @@ impl Http {
                 error,
                 Error::CommandTimedOut { .. } | Error::NoResponse { .. }
             )
-            && self.leads(from).await == Ok(true)
+            && self.is_known_leader(from).await
         {
             return Outcome::Failed(error.to_string());
         }
@@ -143,10 +149,13 @@ impl Http {
             let role = self.read_role(Some(to)).await;
             if let Ok(role) = &role
                 && role.is_leader
-                && self.leads(from).await != Ok(true)
+                && !self.is_known_leader(from).await
             {
                 let result = self.reconfigure(transfer, role, peers).await;
-                return result.map_or_else(Outcome::Stuck, |()| Outcome::Moved);
+                return result.map_or_else(
+                    |why| Outcome::Stuck(format!("{why:#}")),
+                    |()| Outcome::Moved,
+                );
             }
             if pause(deadline).await.is_err() {
                 break role.map(|role| role.is_leader);
@@ -155,17 +164,17 @@ impl Http {
         let why = match successor {
             Ok(true) => return Outcome::Failed(format!("both {to} and the former leader lead")),
             // The successor may have taken over, and an abort would then create a second leader.
-            Err(why) if self.leads(from).await != Ok(true) => {
-                format!("the role of {to} is unknown ({why})")
+            Err(why) if !self.is_known_leader(from).await => {
+                format!("the role of {to} is unknown ({why:#})")
             }
             _ => match self.abort(transfer).await {
                 Ok(()) => format!("{to} did not take over in time, so the transfer was aborted"),
-                Err(why) => format!("{to} did not take over in time ({why})"),
+                Err(why) => format!("{to} did not take over in time ({why:#})"),
             },
         };
         let mut others = peers.to_vec();
         others.retain(|peer| peer.address != to);
-        if self.leads(from).await == Ok(true) || self.is_led_by_peer(&others).await {
+        if self.is_known_leader(from).await || self.is_led_by_peer(&others).await {
             Outcome::Failed(format!("{why}; see the database's log on both members"))
         } else {
             Outcome::Stuck(format!(
@@ -174,14 +183,14 @@ impl Http {
         }
     }
 
-    async fn abort(&self, transfer: &Transfer) -> Result<(), String> {
+    async fn abort(&self, transfer: &Transfer) -> anyhow::Result<()> {
         let endpoint = self.settings.abort_transfer.as_ref();
-        let endpoint = endpoint.ok_or("`database.http.abort_transfer` is not set")?;
+        let endpoint = endpoint.context("`database.http.abort_transfer` is not set")?;
         let request = endpoint.with_successor(&transfer.to.id, &transfer.to.address);
         self.call_at(&request, transfer.from.as_deref(), self.connection.timeout)
             .await
             .map(drop)
-            .map_err(|error| format!("abort: {error}"))
+            .map_err(|error| anyhow!("abort: {error}"))
     }
 
     /// Points the other followers at the new leader, and has every member save its role.
@@ -193,17 +202,17 @@ impl Http {
         transfer: &Transfer,
         leader: &Role,
         peers: &[Peer],
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let (save, to) = (self.settings.save_role.as_ref(), &transfer.to);
         let parties = [Some(to.address.as_str()), transfer.from.as_deref()];
         for party in parties {
             if let Some(save) = save
                 && let Err(error) = self.call_at(save, party, self.connection.timeout).await
             {
-                return Err(format!(
+                bail!(
                     "{} took over, but `save_role` failed and will be retried: {error}",
                     to.address
-                ));
+                );
             }
         }
         let follow = self.settings.follow_leader.as_ref();

@@ -118,15 +118,11 @@ impl Http {
     }
 
     /// Asks whether the database can be stopped now. `Err` contains the reason that it cannot.
-    pub async fn safe_to_stop(&self) -> Result<(), String> {
+    pub async fn safe_to_stop(&self) -> anyhow::Result<()> {
         Box::pin(self.check_supported()).await?;
-        match &self.settings.safe_to_stop {
-            Some(endpoint) => match self.call(endpoint).await {
-                Ok(_) => Ok(()),
-                Err(error) => Err(error.to_string()),
-            },
-            None => Ok(()),
-        }
+        let result = self.call_if_configured(&self.settings.safe_to_stop).await;
+        // The message already names the root cause, so the chain ends here.
+        result.map_err(anyhow::Error::msg)
     }
 
     pub async fn drain(&self) -> Result<(), Error> {

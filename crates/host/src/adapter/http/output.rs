@@ -43,7 +43,7 @@ impl Output {
     }
 
     pub fn text_at(&self, pointer: &str) -> Result<String, Error> {
-        text_at(self.document(pointer), pointer).map_err(|why| self.invalid(&why))
+        text_at(self.document(pointer), pointer).map_err(|why| self.invalid(why))
     }
 
     /// Returns the value at `pointer` for use in a message. It is empty if the value is missing.
@@ -52,10 +52,10 @@ impl Output {
         quote(&text, &self.secrets)
     }
 
-    pub fn invalid(&self, why: &str) -> Error {
+    pub fn invalid(&self, why: impl std::fmt::Display) -> Error {
         Error::InvalidResponse {
             url: self.origin.clone(),
-            why: format!("{why} in `{}`", self.quote_at("")),
+            why: format!("{why:#} in `{}`", self.quote_at("")),
         }
     }
 }

@@ -162,7 +162,7 @@ impl Http {
             .as_ref()
             .is_none_or(Result::is_ok)
             .then(Instant::now);
-        memory.members = members;
+        memory.members = members.map(|it| it.map_err(|error| error.to_string()));
         // A failed probe does not show that an alarm has ended.
         if let Ok(alarm) = alarm {
             memory.alarm = alarm;
@@ -193,7 +193,7 @@ impl Http {
                 .settings
                 .min_version
                 .as_ref()
-                .map(|it| responses.min_version(it)),
+                .map(|it| responses.min_version(it).map_err(|why| format!("{why:#}"))),
             alarm: memory
                 .alarm
                 .clone()
@@ -202,7 +202,7 @@ impl Http {
         Replication {
             group: Box::new(group),
             is_leader: role.is_leader,
-            caught_up,
+            caught_up: caught_up.map_err(|why| format!("{why:#}")),
         }
     }
 

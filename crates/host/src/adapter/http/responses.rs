@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use aegis_updates_core::plans::version;
+use anyhow::{Context as _, anyhow, bail};
 use futures_util::future::join_all;
 use serde_json::Value;
 
@@ -58,7 +59,7 @@ impl Http {
         &self,
         address: &str,
         timeout: Duration,
-    ) -> Result<Role, String> {
+    ) -> anyhow::Result<Role> {
         let endpoints = [
             self.settings.caught_up.as_ref(),
             self.settings.leader.as_ref(),
@@ -66,7 +67,7 @@ impl Http {
         let responses = self.fetch_all(&endpoints, Some(address), timeout).await;
         let role = responses.role()?;
         if role.is_learner {
-            return Err(format!("{address} is a learner"));
+            bail!("{address} is a learner");
         }
         responses.caught_up().map(|()| role)
     }
@@ -95,7 +96,8 @@ impl Responses<'_> {
     pub fn refusal(&self) -> Option<String> {
         let describe = |endpoint| {
             let remedy = self.remedy(endpoint)?;
-            Some(self.checked(endpoint).err().unwrap_or(remedy))
+            let error = self.checked(endpoint).err();
+            Some(error.map_or(remedy, |why| format!("{why:#}")))
         };
         let health = &self.settings.health;
         let has_timed_out = matches!(self.result(health), Some(Err(error)) if error.is_timeout());
@@ -118,15 +120,15 @@ impl Responses<'_> {
     /// The database is healthy if `health` succeeds and its version can be read.
     pub fn health(&self) -> HealthSample {
         let (health, version) = (self.checked(&self.settings.health), self.version());
-        let error = health.err().or_else(|| version.clone().err());
+        let error = health.as_ref().err().or(version.as_ref().err());
         HealthSample {
             healthy: error.is_none(),
-            detail: error.unwrap_or_else(|| "healthy".to_owned()),
+            detail: error.map_or_else(|| "healthy".to_owned(), |why| format!("{why:#}")),
             version: version.ok(),
         }
     }
 
-    pub fn version(&self) -> Result<String, String> {
+    pub fn version(&self) -> anyhow::Result<String> {
         let (settings, pointer) = (self.settings, &self.settings.version_pointer);
         let output = self.checked(settings.version.as_ref().unwrap_or(&settings.health))?;
         let version = output
@@ -135,24 +137,23 @@ impl Responses<'_> {
             .and_then(Value::as_str);
         version.map(str::to_owned).ok_or_else(|| {
             let why = format!("there is no version string at {pointer}");
-            output.invalid(&why).to_string()
+            output.invalid(why).into()
         })
     }
 
-    pub fn min_version(&self, endpoint: &Endpoint) -> Result<String, String> {
+    pub fn min_version(&self, endpoint: &Endpoint) -> anyhow::Result<String> {
         let output = self.checked(endpoint)?;
-        let text = output.text_at(&self.settings.min_version_pointer);
-        let text = text.map_err(|error| error.to_string())?;
+        let text = output.text_at(&self.settings.min_version_pointer)?;
         let found = version::find_in(&text);
         if version::parse_reported(found).is_some() {
             Ok(found.to_owned())
         } else {
-            Err(output.invalid("there is no minimum version").to_string())
+            Err(output.invalid("there is no minimum version").into())
         }
     }
 
     /// Also fails if an ID is missing, so that a wrong pointer is reported before it is needed.
-    pub fn role(&self) -> Result<Role, String> {
+    pub fn role(&self) -> anyhow::Result<Role> {
         let settings = self.settings;
         let Some(endpoint) = &settings.leader else {
             return Ok(Role::default());
@@ -163,10 +164,7 @@ impl Responses<'_> {
             Err(Error::ConditionNotMet { .. }) => false,
             Err(error) => return Err(self.explain(endpoint, &error)),
         };
-        let read_id = |pointer: Option<&str>| {
-            let id = pointer.map(|pointer| output.text_at(pointer));
-            id.transpose().map_err(|error| error.to_string())
-        };
+        let read_id = |pointer: Option<&str>| pointer.map(|it| output.text_at(it)).transpose();
         Ok(Role {
             is_leader,
             is_learner: is_true(&output.value, settings.learner_pointer.as_deref()),
@@ -177,7 +175,7 @@ impl Responses<'_> {
     }
 
     /// A learner may refuse the `caught_up` probe, so its health decides instead.
-    pub fn caught_up(&self) -> Result<(), String> {
+    pub fn caught_up(&self) -> anyhow::Result<()> {
         let role = self.role();
         let is_learner = role.as_ref().is_ok_and(|role| role.is_learner);
         let endpoint = self.settings.caught_up.as_ref().filter(|_| !is_learner);
@@ -186,7 +184,7 @@ impl Responses<'_> {
     }
 
     /// Returns the output of `endpoint` if it means success.
-    pub fn checked(&self, endpoint: &Endpoint) -> Result<&Output, String> {
+    pub fn checked(&self, endpoint: &Endpoint) -> anyhow::Result<&Output> {
         let output = self.output(endpoint)?;
         endpoint
             .check(output)
@@ -194,19 +192,16 @@ impl Responses<'_> {
         Ok(output)
     }
 
-    fn output(&self, endpoint: &Endpoint) -> Result<&Output, String> {
-        match self.result(endpoint) {
-            Some(result) => result
-                .as_ref()
-                .map_err(|error| self.explain(endpoint, error)),
-            None => Err(format!("{endpoint:?} has not been probed yet")),
-        }
+    fn output(&self, endpoint: &Endpoint) -> anyhow::Result<&Output> {
+        let result = self.result(endpoint);
+        let result = result.with_context(|| format!("{endpoint:?} has not been probed yet"))?;
+        result.as_ref().map_err(|it| self.explain(endpoint, it))
     }
 
-    fn explain(&self, endpoint: &Endpoint, error: &Error) -> String {
+    fn explain(&self, endpoint: &Endpoint, error: &Error) -> anyhow::Error {
         match self.remedy(endpoint) {
-            Some(remedy) => format!("{error}; {remedy}"),
-            None => error.to_string(),
+            Some(remedy) => anyhow!("{error}; {remedy}"),
+            None => anyhow!("{error}"),
         }
     }
 

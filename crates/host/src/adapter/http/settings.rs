@@ -288,7 +288,9 @@ impl Settings {
                 setting: "inventory",
                 why: format!("has an invalid model `{model}`: {why}"),
             };
-            counter.validate(model).map_err(|why| invalid(&why))?;
+            counter
+                .validate(model)
+                .map_err(|why| invalid(&format!("{why:#}")))?;
             if counter.listing.is_some() {
                 return Err(invalid("`listing` applies only to the `aegis` adapter"));
             }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::{bail, ensure};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
@@ -28,19 +29,16 @@ pub struct MinFollowers {
 impl Http {
     /// Fails if the database is known to run in an unsupported set-up. A probe that fails is only a
     /// warning, because a plan may be what repairs the database.
-    pub async fn check_supported(&self) -> Result<(), String> {
-        let results = self.probe_unsupported().await;
-        match results
-            .into_iter()
-            .find(|(_, is_used)| *is_used == Ok(true))
-        {
-            Some((name, _)) => Err(format!(
+    pub async fn check_supported(&self) -> anyhow::Result<()> {
+        for (name, is_used) in self.probe_unsupported().await {
+            ensure!(
+                !matches!(is_used, Ok(true)),
                 "the database at {} uses {name}, which aegis-updates does not support. Update it with the \
                  database's own tools",
                 self.connection.address
-            )),
-            None => Ok(()),
+            );
         }
+        Ok(())
     }
 
     /// Returns the warnings for `doctor` and the plan preview.
@@ -54,14 +52,14 @@ impl Http {
         });
         let writes = writes.unwrap_or_else(|why| {
             Some(format!(
-                "failed to check whether a plan stops writes: {why}"
+                "failed to check whether a plan stops writes: {why:#}"
             ))
         });
         unchecked.chain(writes).collect()
     }
 
     /// Returns the name of each unsupported set-up, and whether the database uses it.
-    async fn probe_unsupported(&self) -> Vec<(String, Result<bool, String>)> {
+    async fn probe_unsupported(&self) -> Vec<(String, Result<bool, Error>)> {
         let setups = &self.settings.unsupported;
         let probes: Vec<_> = setups
             .values()
@@ -75,16 +73,16 @@ impl Http {
             .collect()
     }
 
-    async fn condition_holds(&self, probe: &Endpoint) -> Result<bool, String> {
+    async fn condition_holds(&self, probe: &Endpoint) -> Result<bool, Error> {
         match self.call_at(probe, None, PROBE_TIMEOUT).await {
             Ok(_) => Ok(true),
             Err(Error::ConditionNotMet { .. }) => Ok(false),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error),
         }
     }
 
     /// Warns if this database leads and cannot spare a follower.
-    async fn write_warning(&self) -> Result<Option<String>, String> {
+    async fn write_warning(&self) -> anyhow::Result<Option<String>> {
         let (Some(rule), Some(leader)) = (&self.settings.min_followers, &self.settings.leader)
         else {
             return Ok(None);
@@ -99,10 +97,9 @@ impl Http {
         };
         let required = responses
             .checked(&rule.required)?
-            .text_at(&rule.required_pointer);
-        let required = required.map_err(|error| error.to_string())?;
+            .text_at(&rule.required_pointer)?;
         let (Ok(required), Ok(current)) = (required.parse::<u64>(), current.parse::<u64>()) else {
-            return Err("a pointer in `min_followers` does not lead to a number".to_owned());
+            bail!("a pointer in `min_followers` does not lead to a number");
         };
         let remaining = current.saturating_sub(1);
         Ok((required > remaining).then(|| {

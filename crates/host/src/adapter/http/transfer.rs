@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -34,16 +35,18 @@ impl Http {
         };
         let transfer = Box::pin(self.transfer(endpoint, peers));
         if !self.settings.transfer_optional {
-            return transfer.await.map_err(|why| Error::TransferFailed { why });
+            return transfer.await.map_err(|why| Error::TransferFailed {
+                why: format!("{why:#}"),
+            });
         }
         let result = timeout(OPTIONAL_TRANSFER_TIMEOUT, transfer).await;
-        if let Err(why) = result.unwrap_or_else(|_| Err("timed out".to_owned())) {
-            tracing::warn!(%why, "continuing without a transfer of the database's leadership");
+        if let Err(why) = result.unwrap_or_else(|_| Err(anyhow!("timed out"))) {
+            tracing::warn!(why = %format!("{why:#}"), "continuing without a transfer of the database's leadership");
         }
         Ok(())
     }
 
-    async fn transfer(&self, endpoint: &Endpoint, peers: &[Peer]) -> Result<(), String> {
+    async fn transfer(&self, endpoint: &Endpoint, peers: &[Peer]) -> anyhow::Result<()> {
         let role = self.read_role(None).await?;
         if !role.is_leader {
             return Ok(());
@@ -59,13 +62,13 @@ impl Http {
             let request = endpoint.with_successor(&successor.id, &successor.address);
             match self.request_transfer(&request, deadline).await {
                 Ok(()) => return Ok(()),
-                Err(why) => reasons.push(why),
+                Err(why) => reasons.push(format!("{why:#}")),
             }
             if Instant::now() >= deadline {
                 break;
             }
         }
-        Err(reasons.join("; "))
+        bail!(reasons.join("; "))
     }
 
     /// Returns the possible successors, in the order of `peers`. Fails if there is none.
@@ -73,7 +76,7 @@ impl Http {
         &self,
         own: &Role,
         peers: &[Peer],
-    ) -> Result<Vec<Follower>, String> {
+    ) -> anyhow::Result<Vec<Follower>> {
         let probes: Vec<_> = peers
             .iter()
             .map(|peer| self.check_successor(own, peer))
@@ -82,14 +85,14 @@ impl Http {
         for result in join_all(probes).await {
             match result {
                 Ok(follower) => followers.push(follower),
-                Err(why) => reasons.push(why),
+                Err(why) => reasons.push(format!("{why:#}")),
             }
         }
         if followers.is_empty() {
-            return Err(format!(
+            bail!(
                 "no other member is known to be caught up and able to lead: {}",
                 reasons.join("; ")
-            ));
+            );
         }
         Ok(followers)
     }
@@ -99,21 +102,21 @@ impl Http {
         &self,
         leader: &Role,
         peer: &Peer,
-    ) -> Result<Follower, String> {
+    ) -> anyhow::Result<Follower> {
         let time_limit = self.connection.timeout;
         let role = self.probe_voter(&peer.address, time_limit).await?;
         if role.cluster_id != leader.cluster_id {
-            return Err(format!("{} belongs to another cluster", peer.name));
+            bail!("{} belongs to another cluster", peer.name);
         }
         if let Some(endpoint) = &self.settings.promotable {
             self.call_at(endpoint, Some(&peer.address), time_limit)
                 .await
-                .map_err(|error| format!("{} is not promotable: {error}", peer.name))?;
+                .map_err(|error| anyhow!("{} is not promotable: {error}", peer.name))?;
         }
         if let Some(capacity) = &self.settings.capacity {
             capacity
                 .check(leader.usage, role.usage)
-                .map_err(|error| format!("{} is not promotable: {error}", peer.name))?;
+                .map_err(|error| anyhow!("{} is not promotable: {error}", peer.name))?;
         }
         Ok(Follower {
             id: role.member_id.unwrap_or_else(|| peer.name.clone()),
@@ -121,24 +124,18 @@ impl Http {
         })
     }
 
-    async fn request_transfer(&self, request: &Endpoint, deadline: Instant) -> Result<(), String> {
+    async fn request_transfer(&self, request: &Endpoint, deadline: Instant) -> anyhow::Result<()> {
         let remaining = deadline.saturating_duration_since(Instant::now());
         let requested = self.call_at(request, None, remaining).await;
         // The request also fails if leadership has just moved, so the probe decides.
-        while !matches!(
-            self.read_role(None).await,
-            Ok(Role {
-                is_leader: false,
-                ..
-            })
-        ) {
-            requested.as_ref().map_err(Error::to_string)?;
+        while self.leads(None).await.unwrap_or(true) {
+            requested.as_ref().map_err(|error| anyhow!("{error}"))?;
             pause(deadline).await?;
         }
         Ok(())
     }
 
-    pub(super) async fn read_role(&self, remote: Option<&str>) -> Result<Role, String> {
+    pub(super) async fn read_role(&self, remote: Option<&str>) -> anyhow::Result<Role> {
         let endpoints = [self.settings.leader.as_ref()];
         self.fetch_all(&endpoints, remote, self.connection.timeout)
             .await
@@ -147,11 +144,9 @@ impl Http {
 }
 
 /// Waits for the next poll. Fails once `deadline` has passed.
-pub(super) async fn pause(deadline: Instant) -> Result<(), String> {
+pub(super) async fn pause(deadline: Instant) -> anyhow::Result<()> {
     if Instant::now() >= deadline {
-        return Err(format!(
-            "no other member took over within {TRANSFER_TIMEOUT:?}"
-        ));
+        bail!("no other member took over within {TRANSFER_TIMEOUT:?}");
     }
     sleep(TRANSFER_POLL_INTERVAL).await;
     Ok(())

@@ -30,8 +30,8 @@ use self::sparse::PaxSparse;
 use super::fetch::source::RELEASE_MAX;
 use super::install::copy::ThrottledWriter;
 use super::{ArchiveFault, Error, elf};
+use crate::binary::error::staging_error;
 use crate::storage::files;
-use crate::storage::files::io_context;
 
 const EXTENSIONS: [&str; 8] = [".gz", ".tgz", ".zst", ".xz", ".txz", ".bz2", ".zip", ".tar"];
 /// The most links to follow from a name to a file.
@@ -108,8 +108,7 @@ pub(crate) async fn resolve_binary(
     installed: PathBuf,
 ) -> Result<(PathBuf, Digest), Error> {
     files::run_blocking(move || {
-        let archive = File::open(&file).map_err(io_context("open", &file));
-        let archive = archive.map_err(Error::Staging)?;
+        let archive = File::open(&file).map_err(staging_error("open", &file))?;
         if !is_archive(&archive) {
             return Ok((PathBuf::new(), digest));
         }
@@ -126,8 +125,7 @@ pub(crate) async fn resolve_binary(
         extracted
             .file
             .sync_all()
-            .map_err(io_context("sync", &extracted.path))
-            .map_err(Error::Staging)?;
+            .map_err(staging_error("sync", &extracted.path))?;
         files::rename_durably(&extracted.path, &path).map_err(Error::Staging)?;
         Ok((name, binary_digest))
     })
@@ -158,8 +156,7 @@ pub fn extract_by_digest(
         .truncate(true)
         .mode(0o600)
         .open(&temp_path)
-        .map_err(io_context("create", &temp_path))
-        .map_err(Error::Staging)?;
+        .map_err(staging_error("create", &temp_path))?;
     // Extract each entry over the previous one, until one has the digest.
     let try_entry = |_: &Path, entry: &mut dyn Read| {
         file.set_len(0)?;
@@ -214,7 +211,7 @@ pub(super) fn classify_error(error: &io::Error, doing: &'static str, path: &Path
         // An OS error comes from the local disk, not from the archive's content.
         if let Some(errno) = io.and_then(io::Error::raw_os_error) {
             let os_error = io::Error::from_raw_os_error(errno);
-            return Error::Staging(io_context(doing, path)(os_error));
+            return staging_error(doing, path)(os_error);
         }
         // `io::Error::source` skips the error that it wraps, so try `get_ref` first.
         current = match io.and_then(io::Error::get_ref) {

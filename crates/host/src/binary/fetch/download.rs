@@ -1,4 +1,4 @@
-//! Downloads one artifact (a binary or an archive) into a directory.
+//! Downloads one artifact into a directory.
 //!
 //! The bytes are hashed while they are written to `.DIGEST.part`. The file is renamed to `DIGEST`
 //! only after it is complete, verified and synced. If the download is an archive that contains the
@@ -19,10 +19,10 @@ use tokio::time::timeout;
 
 use super::origin::Client;
 use super::source::{ArtifactSource, Limits, Transfer};
+use crate::binary::error::staging_error;
 use crate::binary::install::copy::ThrottledWriter;
 use crate::binary::{Error, archive, verify};
 use crate::storage::files;
-use crate::storage::files::io_context;
 use crate::system::background;
 
 /// Capacity of the channel from the network to the disk: enough to keep both busy with little
@@ -154,7 +154,7 @@ async fn verified_size(path: &Path, expected: &Digest) -> Result<Option<u64>, Er
     background::run_blocking(move || {
         match fs::metadata(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(Error::Staging(io_context("stat", &path)(error))),
+            Err(error) => return Err(staging_error("stat", &path)(error)),
             Ok(metadata) => match verify::verify(&path, &expected) {
                 Ok(()) => {
                     // The process that renamed the file may have crashed before it synced the
@@ -187,9 +187,7 @@ async fn receive(
     drop(transfer);
     let written = match writer.await {
         Ok(written) => written,
-        Err(error) => Err(Error::Staging(io_context("write", path)(io::Error::other(
-            error,
-        )))),
+        Err(error) => Err(staging_error("write", path)(io::Error::other(error))),
     };
     // A failed writer closes the channel, which stops the source. Report the writer's error first,
     // because it is the cause.
@@ -220,19 +218,16 @@ fn write_partial_file(
         .truncate(false)
         .mode(0o600)
         .open(&path)
-        .map_err(io_context("create", &path))
-        .map_err(Error::Staging)?;
+        .map_err(staging_error("create", &path))?;
     match file.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => return Err(Error::Busy { path }),
         Err(TryLockError::Error(error)) => {
-            return Err(Error::Staging(io_context("lock", &path)(error)));
+            return Err(staging_error("lock", &path)(error));
         }
     }
     // Truncate only after locking, so that another download's file is never emptied.
-    file.set_len(0)
-        .map_err(io_context("empty", &path))
-        .map_err(Error::Staging)?;
+    file.set_len(0).map_err(staging_error("empty", &path))?;
     fail_point("download.created");
     let mut hasher = Sha256::new();
     let mut size = 0;
@@ -241,8 +236,7 @@ fn write_partial_file(
     while let Some(chunk) = chunks.blocking_recv() {
         throttled
             .write_all(&chunk)
-            .map_err(io_context("write", &path))
-            .map_err(Error::Staging)?;
+            .map_err(staging_error("write", &path))?;
         hasher.update(&chunk);
         is_web_page |= size == 0 && chunk.trim_ascii_start().starts_with(b"<");
         size += chunk.len() as u64;
@@ -288,8 +282,7 @@ impl PartialFile {
         fail_point("download.whole");
         self.file
             .sync_all()
-            .map_err(io_context("sync", &self.path))
-            .map_err(Error::Staging)?;
+            .map_err(staging_error("sync", &self.path))?;
         fail_point("download.synced");
         files::rename_durably(&self.path, &path).map_err(Error::Staging)?;
         fail_point("download.kept");

@@ -118,7 +118,6 @@ impl FetchConfig {
             return Ok(Vec::new());
         };
         read_headers(path)
-            .map_err(|why| invalid("headers_file", format!("{}{why}", path.display())))
     }
 }
 
@@ -177,16 +176,21 @@ pub(crate) fn headers_for(headers: &[ScopedHeader], url: &Url) -> HeaderMap {
         .collect()
 }
 
-/// Parses the headers file. An error message is worded to follow the file's path.
-fn read_headers(path: &Path) -> Result<Vec<ScopedHeader>, String> {
-    let text = crate::storage::files::read_text(path).map_err(|error| format!(": {error}"))?;
+/// Parses the headers file.
+fn read_headers(path: &Path) -> Result<Vec<ScopedHeader>, Error> {
+    let fail = |why: String| invalid("headers_file", format!("{}{why}", path.display()));
+    let text =
+        crate::storage::files::read_text(path).map_err(|error| fail(format!(": {error}")))?;
     let lines = (1..).zip(text.lines().map(str::trim));
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     lines
         .map(|(number, line)| {
             // Do not quote the line in the error, because it contains a secret.
-            header(line)
-                .ok_or_else(|| format!(", line {number}: expected `https://host/ Name: value`"))
+            header(line).ok_or_else(|| {
+                fail(format!(
+                    ", line {number}: expected `https://host/ Name: value`"
+                ))
+            })
         })
         .collect()
 }

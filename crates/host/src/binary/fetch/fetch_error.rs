@@ -1,5 +1,5 @@
-//! Classifies failed HTTP requests to an origin (a release server), so that each error message
-//! names the cause and a remedy.
+//! Classifies failed HTTP requests to an origin, so that each error message names the cause and a
+//! remedy.
 
 use std::io;
 use std::time::Duration;

@@ -1,5 +1,4 @@
-//! Obtains a release from its origin (a web server or a local file), from another member or from an
-//! upload.
+//! Obtains a release from its origin, from another member or from an upload.
 //!
 //! `origin`, `peer_fetch` and `upload` each implement the trait in `source`. `download` reads from
 //! any of them, verifies the digest and stores the file.

@@ -25,7 +25,7 @@ use super::fetch_config::{FetchConfig, Proxies, ScopedHeader, headers_for};
 use super::fetch_error::{FetchError, endpoint_name};
 use super::source::{ArtifactSource, ByteCounter, FROM_ORIGIN, Transfer};
 use crate::binary::Error;
-use crate::storage::files::io_context;
+use crate::binary::error::staging_error;
 use crate::storage::guarded;
 
 /// Enough for a release page, its object store and a load balancer or two. More indicates a loop.
@@ -127,9 +127,7 @@ impl Client {
                     .read_to_end(&mut bytes)
                     .await
             };
-            read.await
-                .map_err(io_context("read", &path))
-                .map_err(Error::Staging)?;
+            read.await.map_err(staging_error("read", &path))?;
             return Ok(bytes);
         }
         let mut response = origin
@@ -166,10 +164,8 @@ impl Client {
         if origin.url.scheme() == "file" {
             let path = origin.url.to_file_path().unwrap_or_default();
             let metadata = tokio::fs::metadata(&path).await;
-            let metadata = metadata.map_err(io_context("stat", &path));
-            return metadata
-                .map(|file| Some(file.len()))
-                .map_err(Error::Staging);
+            let metadata = metadata.map_err(staging_error("stat", &path));
+            return metadata.map(|file| Some(file.len()));
         }
         let size = |response: &Response| {
             let length = response.headers().get(CONTENT_LENGTH);
@@ -414,9 +410,7 @@ impl Origin<'_> {
             reason: "it is not a local file path".to_owned(),
         })?;
         let metadata = tokio::fs::metadata(&source).await;
-        let metadata = metadata
-            .map_err(io_context("open", &source))
-            .map_err(Error::Staging)?;
+        let metadata = metadata.map_err(staging_error("open", &source))?;
         // A device or a pipe could produce data forever.
         if !metadata.is_file() {
             return Err(Error::UrlNotAllowed(NotAllowed {
@@ -427,15 +421,13 @@ impl Origin<'_> {
         transfer.check_size(Some(metadata.len()))?;
         let mut file = open_local(source.clone())
             .await
-            .map_err(io_context("open", &source))
-            .map_err(Error::Staging)?;
+            .map_err(staging_error("open", &source))?;
         loop {
             let mut chunk = vec![0; 256 * 1024];
             let read = file
                 .read(&mut chunk)
                 .await
-                .map_err(io_context("read", &source))
-                .map_err(Error::Staging)?;
+                .map_err(staging_error("read", &source))?;
             chunk.truncate(read);
             if read == 0 || !transfer.push(Bytes::from(chunk)).await? {
                 return Ok(());

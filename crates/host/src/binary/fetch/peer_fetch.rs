@@ -1,5 +1,5 @@
 //! Distributes binaries between cluster members, so that only one host downloads a release from its
-//! origin (the release server).
+//! origin.
 //!
 //! The nodes form a binary tree. The root downloads from the origin, and every other host streams
 //! the file from its parent while it is still arriving there. Each receiver verifies the digest, so
@@ -24,8 +24,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::download::{Downloaded, download_from, find_local};
 use super::fetch_error::FetchError;
 use super::source::{ArtifactSource, ByteCounter, FROM_MEMBER, Limits, RELEASE_MAX, Transfer};
-use crate::agent::cluster_link::ClusterLink;
 use crate::binary::{Client, Error, archive};
+use crate::cluster_link::{ClusterLink, Piece};
 use crate::storage::files;
 use crate::storage::files::run_blocking;
 
@@ -43,15 +43,6 @@ const MAX_CONCURRENT_QUERIES: usize = 32;
 /// An offset past the end of any release. The piece at this offset has no bytes, and its `size`
 /// shows whether the member has the complete file.
 pub const OFFSET_PAST_END: u64 = RELEASE_MAX;
-
-/// A range of bytes from a file that a member has or is still downloading.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Piece {
-    /// Empty if no more bytes are available yet.
-    pub bytes: Bytes,
-    /// The size of the whole file, or `None` while it is still being downloaded.
-    pub size: Option<u64>,
-}
 
 /// The file that a host fetches, identified by its digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -300,7 +291,9 @@ impl MemberSource<'_> {
                     return Err(Error::Origin {
                         url: self.name.to_string(),
                         doing: "fetch the release from",
-                        trouble: FetchError::Other { why },
+                        trouble: FetchError::Other {
+                            why: format!("{why:#}"),
+                        },
                     });
                 }
                 Err(_) => sleep(RETRY_DELAY).await,

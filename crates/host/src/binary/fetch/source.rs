@@ -1,8 +1,8 @@
 //! The `ArtifactSource` trait, and the size and speed limits that apply to every transfer.
 //!
-//! An artifact (a binary or an archive) comes from an origin (a release server), another cluster
-//! member or an upload. The receiver verifies its digest, so a source need not be trusted. The
-//! worst that it can do is waste time, and the limits bound that.
+//! An artifact comes from an origin, another cluster member or an upload. The receiver verifies its
+//! digest, so a source need not be trusted. The worst that it can do is waste time, and the limits
+//! bound that.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

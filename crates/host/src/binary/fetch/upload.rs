@@ -26,11 +26,11 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(60);
 /// The body of an upload request, with its declared size in bytes.
 pub struct Upload {
     size: u64,
-    bytes: Mutex<BoxStream<'static, Result<Bytes, String>>>,
+    bytes: Mutex<BoxStream<'static, Result<Bytes, axum::Error>>>,
 }
 
 impl Upload {
-    pub fn new(size: u64, bytes: BoxStream<'static, Result<Bytes, String>>) -> Self {
+    pub fn new(size: u64, bytes: BoxStream<'static, Result<Bytes, axum::Error>>) -> Self {
         Self {
             size,
             bytes: Mutex::new(bytes.fuse().boxed()),
@@ -67,7 +67,7 @@ impl Drop for Upload {
     }
 }
 
-async fn discard(bytes: &mut BoxStream<'static, Result<Bytes, String>>) {
+async fn discard(bytes: &mut BoxStream<'static, Result<Bytes, axum::Error>>) {
     let rest = async { while let Some(Ok(_)) = bytes.next().await {} };
     let _ = timeout(DISCARD_TIMEOUT, rest).await;
 }
@@ -88,7 +88,9 @@ impl ArtifactSource for Upload {
                 let chunk = chunk.map_err(|why| Error::Origin {
                     url: SOURCE_NAME.to_owned(),
                     doing: "read",
-                    trouble: FetchError::Other { why },
+                    trouble: FetchError::Other {
+                        why: why.to_string(),
+                    },
                 })?;
                 if !transfer.push(chunk).await? {
                     break;

@@ -14,12 +14,13 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_fail_point::fail_point;
 use rustix::fs::OFlags;
 
-use super::{attributes, copy, start_lock};
+use super::{attributes, copy};
+use crate::binary::Error;
 use crate::binary::archive::release_dirs;
 use crate::binary::plain_file::{apply_error, digest_at, open_plain, plain_identity};
-use crate::binary::verify::{DigestCache, FileIdentity};
-use crate::binary::{Error, verify};
 use crate::installation::install::Install;
+use crate::installation::start_lock;
+use crate::storage::digests::{DigestCache, FileIdentity, digest_of, digest_with_identity};
 use crate::storage::{files, guarded};
 use crate::system::{background, boot_clock};
 
@@ -242,7 +243,7 @@ fn inherit_attributes(
     path: &Path,
     expected: &Digest,
 ) -> Result<(), Error> {
-    let actual = verify::digest_of(file).map_err(apply_error("read", path))?;
+    let actual = digest_of(file).map_err(apply_error("read", path))?;
     if actual != *expected {
         return Err(Error::mismatch(path, expected, actual));
     }
@@ -265,8 +266,7 @@ fn open_prepared(install: &Install) -> Result<Option<Prepared>, Error> {
         }
         None => file,
     };
-    let (digest, identity) =
-        verify::digest_with_identity(&file).map_err(apply_error("read", &program))?;
+    let (digest, identity) = digest_with_identity(&file).map_err(apply_error("read", &program))?;
     let Some(identity) = identity else {
         return Err(Error::ModifiedConcurrently { path });
     };

@@ -9,7 +9,8 @@ use std::path::Path;
 use rustix::fs::{Gid, Uid, XattrFlags};
 
 use crate::binary::Error;
-use crate::storage::files::{errno_context, io_context};
+use crate::binary::plain_file::apply_error;
+use crate::storage::files::errno_context;
 
 /// Attributes that are not copied. The kernel assigns them to each file from its own policy.
 const KERNEL_MANAGED: [&[u8]; 1] = [b"security.selinux"];
@@ -73,10 +74,9 @@ fn xattr_names(file: &File, path: &Path) -> Result<Vec<Vec<u8>>, Error> {
         // This file system does not support extended attributes, so there are none to copy.
         Err(rustix::io::Errno::OPNOTSUPP) => return Ok(Vec::new()),
         Err(errno) => {
-            return Err(Error::Applying(errno_context(
-                "list the extended attributes of",
-                path,
-            )(errno)));
+            return Err(apply_error("list the extended attributes of", path)(
+                errno.into(),
+            ));
         }
     };
     let names = list.split(|byte| *byte == 0);
@@ -101,11 +101,6 @@ fn read_xattr_buffer(
     let length = read(&mut buffer)?;
     buffer.truncate(length);
     Ok(buffer)
-}
-
-fn apply_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error + use<> {
-    let failed = io_context(doing, path);
-    move |error| Error::Applying(failed(error))
 }
 
 fn not_preserved(path: &Path, what: String, source: io::Error) -> Error {

@@ -8,9 +8,10 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_fail_point::fail_point;
 
 use super::copy;
-use crate::binary::{DigestCache, Error, verify};
+use crate::binary::Error;
+use crate::binary::plain_file::apply_error;
 use crate::process::proc;
-use crate::storage::files::io_context;
+use crate::storage::digests::{DigestCache, digest_of};
 use crate::storage::{files, guarded};
 use crate::system::background;
 
@@ -83,12 +84,9 @@ fn backup(running: &Running, directory: &Path) -> Result<Backup, Error> {
         ),
         Running::Path(path) => (guarded::open_input(path), path.clone()),
     };
-    let apply_error = |doing, path: &Path| {
-        let failed = io_context(doing, path);
-        move |error| Error::Applying(failed(error))
-    };
+
     let source = source.map_err(apply_error("open", &name))?;
-    let digest = verify::digest_of(&source).map_err(apply_error("read", &name))?;
+    let digest = digest_of(&source).map_err(apply_error("read", &name))?;
     let size = source.metadata().map_err(apply_error("stat", &name))?.len();
     let path = directory.join(digest.to_string());
     let saved = |copied| Backup {
@@ -108,7 +106,7 @@ fn backup(running: &Running, directory: &Path) -> Result<Backup, Error> {
     copy::copy_contents(&source, &copy).map_err(apply_error("copy to", &temp_path))?;
     fail_point("backup.copied");
     copy.sync_all().map_err(apply_error("sync", &temp_path))?;
-    let actual_digest = verify::digest_of(&copy).map_err(apply_error("read back", &temp_path))?;
+    let actual_digest = digest_of(&copy).map_err(apply_error("read back", &temp_path))?;
     if actual_digest != digest {
         return Err(Error::mismatch(&temp_path, &digest, actual_digest));
     }

@@ -4,4 +4,4 @@ pub mod apply;
 pub(crate) mod attributes;
 pub mod backup;
 pub mod copy;
-pub mod start_lock;
+pub mod running;

@@ -14,6 +14,7 @@ use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::fleet::handover::{Handover, HandoverFacts, Standing};
 use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::host_machine::HealthProbe;
+use anyhow::{anyhow, bail};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
@@ -97,7 +98,7 @@ pub(super) fn required_by(adapter: &Adapter) -> Option<&Http> {
 
 impl Executor {
     /// Moves the leadership away. Fails unless the database is then known not to lead any peer.
-    pub(super) async fn hand_over(&self, http: &Http, time_limit: Duration) -> Result<(), String> {
+    pub(super) async fn hand_over(&self, http: &Http, time_limit: Duration) -> anyhow::Result<()> {
         let mut tracker = self.handovers.tracker.lock().await;
         let (peers, facts) = (self.link.peers(), self.link.handover_facts());
         let context = Context { http, peers, facts };
@@ -152,14 +153,14 @@ impl Executor {
 
 impl Tracker {
     fn load(path: PathBuf) -> Self {
-        let read = || -> Result<Record, String> {
-            match files::read_if_present(&path).map_err(files::describe)? {
-                Some(bytes) => serde_json::from_slice(&bytes).map_err(|error| error.to_string()),
+        let read = || -> anyhow::Result<Record> {
+            match files::read_if_present(&path)? {
+                Some(bytes) => Ok(serde_json::from_slice(&bytes)?),
                 None => Ok(Record::default()),
             }
         };
         let record = read().unwrap_or_else(|why| {
-            tracing::warn!(path = %path.display(), %why, "ignoring the record of the last handover");
+            tracing::warn!(path = %path.display(), why = %format!("{why:#}"), "ignoring the record of the last handover");
             Record::default()
         });
         Self {
@@ -181,7 +182,7 @@ impl Tracker {
         &mut self,
         context: &Context<'_>,
         time_limit: Duration,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let Context { http, peers, facts } = context;
         if peers.is_empty() {
             return Ok(());
@@ -192,7 +193,7 @@ impl Tracker {
             Ok(is_leader) => is_leader,
             // A broken follower must not block its own replacement.
             Err(_) if http.is_led_by_peer(peers).await => false,
-            Err(why) => return Err(format!("its role is unknown: {why}")),
+            Err(why) => return Err(why.context("its role is unknown")),
         };
         self.record.standing = self.record.standing.with_role(is_leader, facts);
         if http.hands_back() {
@@ -200,7 +201,7 @@ impl Tracker {
         }
         if !is_leader {
             if self.record.is_former_leader && !http.has_leading_peer(peers).await {
-                return Err("it has stepped down, but no other member is seen to lead".to_owned());
+                bail!("it has stepped down, but no other member is seen to lead");
             }
             return Ok(());
         }
@@ -213,13 +214,13 @@ impl Tracker {
         for transfer in transfers {
             match self.run(context, transfer, deadline).await {
                 Ok(()) => return Ok(()),
-                Err(why) => reasons.push(why),
+                Err(why) => reasons.push(format!("{why:#}")),
             }
             if self.stuck.is_some() || Instant::now() >= deadline {
                 break;
             }
         }
-        Err(reasons.join("; "))
+        bail!(reasons.join("; "))
     }
 
     /// Finishes an interrupted transfer, updates the standing, and hands back if that is due.
@@ -230,7 +231,7 @@ impl Tracker {
         }
         if self.record.is_former_leader
             && facts.active_plans.is_empty()
-            && (http.leads(None).await == Ok(true) || http.has_leading_peer(&context.peers).await)
+            && (http.is_known_leader(None).await || http.has_leading_peer(&context.peers).await)
         {
             self.record.is_former_leader = false;
         }
@@ -286,11 +287,11 @@ impl Tracker {
             address: facts.address.clone(),
         };
         let planned = match facts.obstacle {
-            Some(why) => Err(why.to_owned()),
+            Some(why) => Err(anyhow!(why)),
             None if observed.is_serving => {
                 http.plan_hand_back(&own, peers, &facts.unavailable).await
             }
-            None => Err("the node is unhealthy or out of rotation".to_owned()),
+            None => Err(anyhow!("the node is unhealthy or out of rotation")),
         };
         let result = match planned {
             Ok(transfer) => {
@@ -306,6 +307,7 @@ impl Tracker {
                 Standing::Leader
             }
             Err(why) => {
+                let why = format!("{why:#}");
                 tracing::warn!(%why, "the database failed to take its leadership back");
                 Standing::Displaced { why }
             }
@@ -317,7 +319,7 @@ impl Tracker {
         context: &Context<'_>,
         transfer: Transfer,
         deadline: Instant,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         self.record.transfer = Some(transfer.clone());
         if let Err(why) = self.save().await {
             self.record.transfer = None;
@@ -330,7 +332,7 @@ impl Tracker {
         self.record_outcome(&outcome).await;
         match outcome {
             Outcome::Moved => Ok(()),
-            Outcome::Failed(why) | Outcome::Stuck(why) => Err(why),
+            Outcome::Failed(why) | Outcome::Stuck(why) => bail!(why),
         }
     }
 
@@ -339,7 +341,7 @@ impl Tracker {
         &mut self,
         context: &Context<'_>,
         time_limit: Duration,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         if let Some(transfer) = &self.record.transfer {
             let wait = if self.stuck.is_some() {
                 Duration::ZERO
@@ -352,7 +354,7 @@ impl Tracker {
                 .await;
             self.record_outcome(&outcome).await;
         }
-        self.stuck.clone().map_or(Ok(()), Err)
+        self.stuck.clone().map_or(Ok(()), |why| Err(anyhow!(why)))
     }
 
     async fn record_outcome(&mut self, outcome: &Outcome) {
@@ -363,21 +365,20 @@ impl Tracker {
             }
         }
         if let Err(why) = self.save().await {
-            tracing::warn!(%why, "failed to record the result of a handover");
+            tracing::warn!(why = %format!("{why:#}"), "failed to record the result of a handover");
         }
     }
 
     /// Publishes the state for the next sample, and writes the record if it has changed.
-    async fn save(&mut self) -> Result<(), String> {
+    async fn save(&mut self) -> anyhow::Result<()> {
         self.report.send_modify(|report| {
             report.standing = self.record.standing.clone();
             report.stuck = self.stuck.clone();
         });
         if self.saved != self.record {
-            let bytes = serde_json::to_vec(&self.record).map_err(|error| error.to_string())?;
+            let bytes = serde_json::to_vec(&self.record)?;
             let path = self.path.clone();
-            let written = run_blocking(move || files::write_durably(&path, &bytes, 0o600)).await;
-            written.map_err(files::describe)?;
+            run_blocking(move || files::write_durably(&path, &bytes, 0o600)).await?;
             self.saved = self.record.clone();
         }
         Ok(())

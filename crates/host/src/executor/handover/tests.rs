@@ -89,7 +89,7 @@ impl Lab {
         }
     }
 
-    async fn hand_over(&self) -> Result<(), String> {
+    async fn hand_over(&self) -> anyhow::Result<()> {
         self.tracker()
             .hand_over(&self.context(PLAN), Duration::ZERO)
             .await
@@ -111,7 +111,7 @@ impl Lab {
     async fn leaders(&self) -> String {
         let mut leaders = String::new();
         for name in ["a", "b", "c"] {
-            if self.http.leads(Some(&format!("{name}:1"))).await == Ok(true) {
+            if self.http.is_known_leader(Some(&format!("{name}:1"))).await {
                 leaders += name;
             }
         }
@@ -170,7 +170,13 @@ async fn hanging_transfer_is_aborted_only_while_the_successor_follows() {
     assert_eq!(lab.leaders().await, "");
     lab.set("b", "");
     lab.on_transfer(STEP_DOWN);
-    assert!(lab.hand_over().await.unwrap_err().contains("was aborted"));
+    assert!(
+        lab.hand_over()
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("was aborted")
+    );
     assert_eq!(lab.leaders().await, "a");
 }
 
@@ -243,7 +249,7 @@ async fn handover_fails_until_the_successor_saves_its_role() {
         .tracker()
         .hand_over(&lab.context(PLAN), ABORT_AFTER)
         .await;
-    assert!(result.unwrap_err().contains("save_role"));
+    assert!(result.unwrap_err().to_string().contains("save_role"));
     assert_eq!(lab.leaders().await, "b");
     assert!(!lab.path("log").exists());
     fs::remove_file(lab.path("b.read-only")).unwrap();

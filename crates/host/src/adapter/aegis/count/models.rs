@@ -5,6 +5,7 @@ use std::path::Path;
 
 use aegis_updates_core::data::OTHER_FILES;
 use aegis_updates_core::plans::data_policy::REPLICATED_WRITES;
+use anyhow::bail;
 
 use super::built_in::{ADDED, ORIGINAL};
 use crate::adapter::aegis::documents::DOCUMENTS_MODEL;
@@ -74,7 +75,7 @@ impl Aegis {
         let problem = |(name, counter): (&String, &Counter)| {
             let others = built_in().chain(inventory.iter().filter(|it| it.0 < name));
             let why = validate(name, counter, others).err()?;
-            Some(format!("in model `{name}`, {why}"))
+            Some(format!("in model `{name}`, {why:#}"))
         };
         inventory.iter().filter_map(problem).collect()
     }
@@ -89,36 +90,34 @@ fn validate<'a>(
     name: &str,
     counter: &Counter,
     others: impl Iterator<Item = (&'a String, &'a Counter)>,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     counter.validate(name)?;
     if [VAULT_MODEL, OTHER_FILES, REPLICATED_WRITES].contains(&name) {
-        return Err("the name is reserved".to_owned());
+        bail!("the name is reserved");
     }
     if !is_pointer(&counter.pointer) {
-        return Err("`pointer` must be empty or start with a slash".to_owned());
+        bail!("`pointer` must be empty or start with a slash");
     }
     // Anything else could change the host, which would receive the daemon's login.
     if !counter.urls().all(|url| url.starts_with('/')) {
-        return Err(
-            "each URL must be a path on `database.address`, such as /api/v1/tables".to_owned(),
-        );
+        bail!("each URL must be a path on `database.address`, such as /api/v1/tables");
     }
     if let Some(listing) = &counter.listing {
         if listing.records.len() != 1 {
-            return Err("`listing.records` must name exactly one array".to_owned());
+            bail!("`listing.records` must name exactly one array");
         } else if counter.item_pointer.is_some() && !listing.is_per_item() {
-            return Err("`listing.url` must contain {name} if `item_pointer` is set".to_owned());
+            bail!("`listing.url` must contain {{name}} if `item_pointer` is set");
         }
     }
     if let Some(path) = counter.files.iter().find(|it| it.contains(['*', '?'])) {
-        return Err(format!("`files` takes no wildcards (found {path:?})"));
+        bail!("`files` takes no wildcards (found {path:?})");
     }
     let is_reserved = |path: &&String| {
         let top = path.split('/').next().unwrap_or_default();
         [VAULT_MODEL, "backups", "lost+found"].contains(&top) || top.starts_with(".aegis-updates")
     };
     if let Some(path) = counter.files.iter().find(is_reserved) {
-        return Err(format!("{path} cannot be restored as a model's file"));
+        bail!("{path} cannot be restored as a model's file");
     }
     for (other, Counter { files, .. }) in others {
         let overlaps = |path: &&String| {
@@ -126,9 +125,9 @@ fn validate<'a>(
             files.any(|it| Path::new(it).starts_with(path) || Path::new(path).starts_with(it))
         };
         if other == name {
-            return Err("a built-in model has this name. Remove the table or rename it".to_owned());
+            bail!("a built-in model has this name. Remove the table or rename it");
         } else if let Some(path) = counter.files.iter().find(overlaps) {
-            return Err(format!("{path} overlaps the files of `{other}`"));
+            bail!("{path} overlaps the files of `{other}`");
         }
     }
     Ok(())
@@ -142,7 +141,7 @@ mod tests {
     fn added_models_follow_the_rules_for_configured_ones() {
         for (name, counter) in ADDED.iter() {
             let others = built_in().filter(|it| it.0 != name);
-            assert_eq!(validate(name, counter, others), Ok(()), "{name}");
+            validate(name, counter, others).expect(name);
         }
     }
 

@@ -16,10 +16,11 @@ use aegis_updates_core::base::digest::Digest;
 
 use super::classify_error;
 use super::extract::extract;
+use crate::binary::error::staging_error;
 use crate::binary::install::copy::copy_contents;
 use crate::binary::{ArchiveFault, Error, elf, verify};
 use crate::installation::install::Install;
-use crate::storage::files::io_context;
+use crate::storage::digests::digest_of;
 use crate::storage::{files, guarded};
 
 /// Name of the temporary directory that an archive is unpacked into.
@@ -44,7 +45,7 @@ pub fn unpack(archive: &Path, install: &Install, digest: &Digest) -> Result<Path
     let release_dir = store.join(digest.to_string());
     let binary_path = program_in(&release_dir, install);
     let opened = File::open(archive).map_err(staging_error("open", archive))?;
-    let archive_digest = verify::digest_of(&opened).map_err(staging_error("read", archive))?;
+    let archive_digest = digest_of(&opened).map_err(staging_error("read", archive))?;
     check_replaceable(install, digest, &archive_digest)?;
     let is_current =
         is_installed(install, digest) || unpacked_from(&release_dir) == Some(archive_digest);
@@ -188,7 +189,7 @@ pub(crate) fn register_installed(install: &Install) -> Result<(), Error> {
     let root = root(install)?;
     let program = program_in(&root, install);
     let opened = guarded::open(&program).map_err(staging_error("open", &program))?;
-    let digest = verify::digest_of(&opened).map_err(staging_error("read", &program))?;
+    let digest = digest_of(&opened).map_err(staging_error("read", &program))?;
     files::create_public_dirs(&store).map_err(staging_error("create the directory", &store))?;
     let store_entry = store.join(digest.to_string());
     if store_entry.exists() {
@@ -323,9 +324,4 @@ fn remove(path: &Path) -> Result<(), Error> {
         Ok(_) => files::remove_durably(path).map_err(Error::Staging),
         Err(_) => Ok(()),
     }
-}
-
-fn staging_error(doing: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error + use<> {
-    let failed = io_context(doing, path);
-    move |error| Error::Staging(failed(error))
 }

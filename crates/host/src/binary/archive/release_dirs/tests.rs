@@ -64,7 +64,7 @@ impl Fixture {
 #[tokio::test]
 async fn swap_and_rollback_replace_the_whole_directory() {
     let fixture = Fixture::new();
-    let old = verify::digest_of(&File::open(fixture.install.program()).unwrap()).unwrap();
+    let old = digest_of(&File::open(fixture.install.program()).unwrap()).unwrap();
     let new = fixture.create_release("new", "new");
     let program = unpack(&fixture.pack("new"), &fixture.install, &new).unwrap();
     // Unpacking does not change the installed release.

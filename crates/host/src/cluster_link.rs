@@ -1,6 +1,5 @@
-//! The interface through which the agent, the part of the daemon that updates the local database,
-//! reaches the cluster. The `server` crate implements it, so the agent does not depend on how
-//! members communicate.
+//! The interface through which the host reaches the cluster. The `server` crate implements it, so
+//! this crate does not depend on how members communicate.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -18,11 +17,21 @@ use aegis_updates_core::plans::balancer_waits::BalancerWait;
 use aegis_updates_core::plans::spec::Release;
 use aegis_updates_core::releases::repository::Repository;
 use aegis_updates_core::state_machine::refusal::Refusal;
+use anyhow::bail;
 use futures_util::future::BoxFuture;
+use hyper::body::Bytes;
 use tokio::sync::watch;
 
 use crate::adapter::Peer;
-use crate::binary::fetch::peer_fetch::Piece;
+
+/// A range of bytes from a file that a member has or is still downloading.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Piece {
+    /// Empty if no more bytes are available yet.
+    pub bytes: Bytes,
+    /// The size of the whole file, or `None` while it is still being downloaded.
+    pub size: Option<u64>,
+}
 
 /// Reads this member's replica of the cluster state, and sends requests to other members.
 pub trait ClusterLink: Send + Sync + 'static {
@@ -84,8 +93,7 @@ pub trait ClusterLink: Send + Sync + 'static {
         None
     }
 
-    /// Returns the origins (download locations) from which the cluster allows releases to be
-    /// fetched.
+    /// Returns the origins from which the cluster allows releases to be fetched.
     fn origins(&self) -> Vec<String>;
 
     /// Returns the release repository that the cluster trusts, and the cluster's replicated
@@ -112,8 +120,8 @@ pub trait ClusterLink: Send + Sync + 'static {
         _peer: &NodeName,
         _digest: Digest,
         _offset: u64,
-    ) -> BoxFuture<'_, Result<Piece, String>> {
-        Box::pin(async { Err("fetching from other members is not available".to_owned()) })
+    ) -> BoxFuture<'_, anyhow::Result<Piece>> {
+        Box::pin(async { bail!("fetching from other members is not available") })
     }
 
     /// Returns the time since this host last knew that the cluster had a quorum.
@@ -122,7 +130,7 @@ pub trait ClusterLink: Send + Sync + 'static {
     /// Proposes a report of this host's progress or result for the Raft log.
     fn send_report(&self, observation: Observation) -> BoxFuture<'_, Result<(), ProposalError>>;
 
-    /// Asks the leader for a permit, a short lease to drain, restart or start the database. The
+    /// Asks the leader for a permit to drain, restart or start the database. The
     /// leader appends it to the log only if its safety checks pass.
     fn request_permit(&self, permit: Permit) -> BoxFuture<'_, Result<(), ProposalError>>;
 

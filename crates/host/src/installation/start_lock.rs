@@ -1,10 +1,9 @@
 //! The start lock prevents the installed binary from starting early by removing its execute
 //! permission.
 //!
-//! It is used when the start must wait for a data copy, a restore or a hard fork (a release for
-//! which all nodes stop before any starts). It works under every process manager, survives a reboot
-//! and holds while the daemon is down. A lock file next to the binary records the mode to restore.
-//! All functions here block.
+//! It is used when the start must wait for a data copy, a restore or a hard fork. It works under
+//! every process manager, survives a reboot and holds while the daemon is down. A lock file next to
+//! the binary records the mode to restore. All functions here block.
 
 use std::fs::{File, Permissions};
 use std::io;

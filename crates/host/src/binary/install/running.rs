@@ -1,0 +1,55 @@
+//! Copies the binary that a process runs to the node's own install path.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use rustix::fs::StatVfsMountFlags;
+
+use super::attributes;
+use crate::process::proc;
+use crate::storage::files::{self, io_context};
+
+/// Copies the binary that process `pid` runs, with its owner and mode. An existing `install_path`
+/// is kept, because it may hold a later release.
+pub async fn copy_running_binary(pid: u32, install_path: &Path) -> anyhow::Result<()> {
+    if install_path.exists() {
+        return Ok(());
+    }
+    let path = install_path.to_owned();
+    Ok(files::run_blocking(move || install_running_binary(pid, &path)).await?)
+}
+
+/// Atomically replaces `path` with the binary that process `pid` runs. Blocking.
+pub(crate) fn install_running_binary(pid: u32, path: &Path) -> Result<(), files::Error> {
+    let temporary = files::sibling_path(path, ".", ".copying");
+    let copy = || {
+        files::create_public_dirs(files::parent(path))?;
+        let mut running = proc::open_executable(pid)?;
+        let is_privileged = attributes::is_privileged(&running, path).map_err(io::Error::other)?;
+        if is_privileged && !is_trusted_mount(pid, &running)? {
+            return Err(io::Error::other(UntrustedPrivileges));
+        }
+        let mut file = files::create_exclusive(&temporary, 0o600)?;
+        io::copy(&mut running, &mut file)?;
+        attributes::preserve(&running, &file, path).map_err(io::Error::other)?;
+        // This also makes the new directories durable.
+        Ok(rustix::fs::syncfs(&file)?)
+    };
+    copy()
+        .map_err(io_context("copy the running binary to", path))
+        .and_then(|()| files::rename_durably(&temporary, path))
+        .inspect_err(|_| drop(std::fs::remove_file(&temporary)))
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("it has set-ID bits or capabilities that its own mount does not grant; remove them")]
+struct UntrustedPrivileges;
+
+/// Any user can create a set-UID root file on a mount of their own, where it has no effect.
+fn is_trusted_mount(pid: u32, executable: &File) -> io::Result<bool> {
+    let namespace = |pid| std::fs::read_link(format!("/proc/{pid}/ns/user")).ok();
+    let flags = rustix::fs::fstatvfs(executable)?.f_flag;
+    Ok(namespace(pid) == namespace(std::process::id())
+        && !flags.contains(StatVfsMountFlags::NOSUID))
+}
