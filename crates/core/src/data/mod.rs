@@ -9,7 +9,7 @@
 //! | Module | Content |
 //! |---|---|
 //! | `reading`, `fingerprint` | What a binary read from some files, and the comparison of two readings |
-//! | `task`, `situation`, `facts`, `evidence`, `unsaved`, `conversion`, `decision` | The decision before a start |
+//! | `task`, `situation`, `facts`, `questions`, `evidence`, `unsaved`, `conversion`, `decision` | The decision before a start |
 //! | `other_files` | The files that no model explains |
 //! | `carry` | What only the running process holds |
 //! | `replication` | Whether the node has missed writes that its peers replicated |
@@ -29,6 +29,7 @@ pub mod fingerprint;
 pub mod host;
 pub mod other_files;
 pub mod procedure;
+mod questions;
 pub mod reading;
 pub mod reasons;
 pub mod records;

@@ -1,4 +1,16 @@
-//! The state that the data checks keep across daemon restarts.
+//! The state that the data checks keep across daemon restarts. These types are stored as they are.
+//!
+//! A `Restart` exists until the node's data is verified again. `Restart::phase` names its progress:
+//!
+//! | `Phase` | The live files | Ends with |
+//! |---|---|---|
+//! | `NotStarted` | Are as the verified binary left them | A start, or `verify` if it never stopped |
+//! | `Unverified` | May have been damaged by the started binary | A successful `verify` |
+//! | `Replaced` | Were replaced by a `--back-up-data` copy | `verify`, which compares nothing |
+//!
+//! Each attempt moves its restores from `pending` (decided) to `unfinished` (begun), and clears that
+//! once the files are in place. After a crash at any point, `delays_start_of` keeps a binary off
+//! half-restored files, and `needs` keeps the copies from being deleted.
 
 use std::collections::BTreeSet;
 
@@ -30,8 +42,10 @@ pub struct Records {
     pub rehearsed: Option<(Digest, BTreeSet<String>)>,
     /// The target and the writer of the last rehearsed rollback, and what that target can read.
     pub readable: Option<([Digest; 2], Reading)>,
+    /// What earlier trials and starts showed about the files that no model explains.
     pub file_history: History,
     pub restart: Option<Restart>,
+    /// The export of what the database holds only in memory.
     pub carry: Carry,
     /// The last plan accepted that this host misses replicated writes. So does its automatic rollback.
     pub may_miss_writes: bool,
@@ -41,6 +55,7 @@ pub struct Records {
     pub unreported: Vec<Finding>,
     /// The number of the newest copy. Numbers are never reused.
     pub last_copy: u64,
+    /// The copies that are kept because they may hold records that the node lacks.
     pub retained: Retained,
     /// When the next copy expires by age.
     pub next_expiry_unix_ms: Option<u64>,
@@ -77,6 +92,14 @@ pub struct Restart {
     pub findings: Vec<Finding>,
 }
 
+/// How far a restart has come. See the module's table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    NotStarted,
+    Unverified { binary: Digest },
+    Replaced,
+}
+
 /// The last verified state of the data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
@@ -90,6 +113,7 @@ pub struct Origin {
     pub copy: Option<(CopyId, Option<Fence>)>,
 }
 
+/// A decision that is carried out once the database has stopped.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pending {
     pub start: Start,
@@ -144,9 +168,58 @@ impl Restart {
             findings: Vec::new(),
         }
     }
+
+    pub(super) const fn phase(&self) -> Phase {
+        match self.started {
+            None => Phase::NotStarted,
+            Some(_) if self.is_unchecked => Phase::Replaced,
+            Some(binary) => Phase::Unverified { binary },
+        }
+    }
+
+    /// Returns the binary that last ran on the live files.
+    pub(super) fn last_binary(&self) -> Digest {
+        self.started.unwrap_or(self.origin.binary)
+    }
+
+    /// Returns the pending decision, if it was made for this binary.
+    pub(super) fn pending_for(&self, binary: Digest) -> Option<&Pending> {
+        self.pending.as_ref().filter(|_| self.task.target == binary)
+    }
+
+    /// Whether the live files are the origin's and have no copy yet. Its binary may have started again.
+    pub(super) fn needs_origin_copy(&self) -> bool {
+        self.origin.copy.is_none() && self.last_binary() == self.origin.binary
+    }
+
+    /// Enters `Unverified` or `Replaced`: the task's target may start once the restores have completed.
+    pub(super) fn record_start(&mut self, start: Start, fence: Option<Fence>) {
+        self.unfinished.clone_from(&start.restores);
+        // A restore of everything undoes the earlier restores.
+        if start.restores.iter().any(|it| it.models.is_none()) {
+            self.restores.clear();
+        }
+        self.restores.extend(start.restores);
+        self.is_unchecked = start.restores_whole_directory;
+        if self.is_unchecked {
+            // A retry must not return to the data that was replaced on purpose.
+            self.origin = Origin::uncounted(self.task.target);
+        }
+        self.suspect.extend(models_of(&self.missing));
+        self.missing.clear();
+        self.pending = None;
+        self.started = Some(self.task.target);
+        self.start_fence = fence;
+    }
 }
 
 impl Records {
+    /// Whether the restart in progress has allowed a binary to start.
+    pub fn has_started(&self) -> bool {
+        let phase = self.restart.as_ref().map(Restart::phase);
+        matches!(phase, Some(Phase::Unverified { .. } | Phase::Replaced))
+    }
+
     /// Whether the database can count its data, and a plan with data checks has included it.
     pub const fn is_checked(&self) -> bool {
         !self.is_uncountable && self.writer.is_some()
@@ -166,18 +239,20 @@ impl Records {
     /// Whether files must be copied or restored before this binary starts.
     pub fn delays_start_of(&self, binary: Digest) -> bool {
         self.restart.as_ref().is_some_and(|restart| {
-            !restart.unfinished.is_empty()
-                || restart.pending.is_some() && restart.task.target == binary
+            !restart.unfinished.is_empty() || restart.pending_for(binary).is_some()
         })
     }
 
     /// Forgets the refusal of a rollback, unless the task only starts the `current` binary again after
     /// it. `status` must then still print the consent that the rollback needs.
     pub(super) fn clear_refusal(&mut self, task: &DataTask, current: Digest) {
+        // Only a task that the host made without a plan has the default generation.
         let is_fallback = task.policy.recovery
             && task.generation == Generation::default()
             && task.target == current;
-        self.refused_rollback.take_if(|_| !is_fallback);
+        if !is_fallback {
+            self.refused_rollback = None;
+        }
     }
 
     /// Whether the restart in progress has converted a model.
@@ -211,6 +286,37 @@ impl Records {
                 Some(Hold::NotRehearsed(why)) if !why.may_pass()
             ),
             ..DataStatus::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn start_sets_the_phase_and_waits_for_its_restores() {
+        let [old, binary] = ["old", "new"].map(|name| Digest::of(name.as_bytes()));
+        let copy = CopyId::numbered(1);
+        let undo = Start {
+            restores: vec![Restore::everything(&copy)],
+            ..Start::default()
+        };
+        for (start, phase, origin, is_restoring) in [
+            (Start::default(), Phase::Unverified { binary }, old, false),
+            (undo, Phase::Unverified { binary }, old, true),
+            (Start::on_whole_copy(&copy), Phase::Replaced, binary, true),
+        ] {
+            let mut restart = Restart::new(Origin::uncounted(old), DataTask::recovery(binary));
+            assert_eq!(restart.phase(), Phase::NotStarted);
+            restart.record_start(start, None);
+            assert_eq!((restart.phase(), restart.origin.binary), (phase, origin));
+            let records = Records {
+                restart: Some(restart),
+                ..Records::default()
+            };
+            assert_eq!(records.delays_start_of(old), is_restoring);
+            assert_eq!(records.needs(&copy), is_restoring);
         }
     }
 }

@@ -1,4 +1,13 @@
 //! Names the situation that a node's data is in, which determines the files that can be trusted.
+//!
+//! | Phase of the restart | Clients since the origin's copy | Situation | Trusted files |
+//! |---|---|---|---|
+//! | None, `NotStarted` or `Replaced` | | `Verified` | Live |
+//! | `Unverified` | Shut out by one unbroken fence | `Fenced` | The copy |
+//! | `Unverified` | May have written, or there is no copy | `Exposed` | Live |
+//!
+//! Only `Fenced` lets a copy replace the live files without consent, and it needs proof that no
+//! client has written. Any doubt yields `Exposed`.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +15,7 @@ use super::copy::CopyId;
 use super::facts::Files;
 use super::host::Fence;
 use super::reading::Loss;
-use super::records::{Records, is_unbroken};
+use super::records::{Phase, Records, is_unbroken};
 use crate::base::digest::Digest;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,7 +28,7 @@ pub enum Situation {
         copy: CopyId,
         /// Restoring the copy undoes a conversion that an earlier attempt made.
         was_converted: bool,
-        /// What the target lost, if it is that binary.
+        /// What the unverified binary lost, if the task retries that same binary.
         lost_by_target: Vec<Loss>,
     },
     /// An unverified binary has run, and clients may have written to it. The live files lack
@@ -35,17 +44,22 @@ impl Situation {
         target: Digest,
         in_memory: &BTreeSet<String>,
     ) -> Self {
-        // The restore of a `--back-up-data` copy gives a verified binary its own files back.
-        let restart = records.restart.as_ref().filter(|it| !it.is_unchecked);
-        let Some(restart) = restart.filter(|it| it.started.is_some()) else {
+        let Some(restart) = &records.restart else {
             return Self::Verified;
         };
+        let started = match restart.phase() {
+            // The restore of a `--back-up-data` copy gives a verified binary its own files back.
+            Phase::NotStarted | Phase::Replaced => return Self::Verified,
+            Phase::Unverified { binary } => binary,
+        };
         let mut missing = restart.missing.clone();
-        // The next process gets what this one has refused to import.
-        missing.retain(|loss| !(records.carry.is_import_due && in_memory.contains(&loss.model)));
+        if records.carry.is_import_due {
+            // These records are not lost: the export still has them, and the next process gets them.
+            missing.retain(|loss| !in_memory.contains(&loss.model));
+        }
         match &restart.origin.copy {
             Some((copy, then)) if is_unbroken(then.as_ref(), fence) => {
-                let is_retry = restart.started == Some(target) && target != restart.origin.binary;
+                let is_retry = started == target && target != restart.origin.binary;
                 Self::Fenced {
                     copy: copy.clone(),
                     was_converted: records.has_converted(),
@@ -54,6 +68,11 @@ impl Situation {
             }
             _ => Self::Exposed { missing },
         }
+    }
+
+    /// Whether the return to the copy undoes a conversion, which must then be repeated.
+    pub(super) const fn undoes_conversion(&self) -> bool {
+        matches!(self, Self::Fenced { was_converted, .. } if *was_converted)
     }
 
     /// Returns the files that hold every acknowledged write.

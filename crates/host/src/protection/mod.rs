@@ -26,6 +26,7 @@ pub(crate) mod settings;
 pub mod sources;
 mod standby;
 mod state;
+mod trial_jobs;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,14 @@
 //! Implements the core's `DataHost` on this machine, for one step of the data checks.
+//!
+//! The core decides, and a session carries that out. It holds a lock, so steps never overlap.
+//!
+//! | Operation | Changes | Safeguard |
+//! |---|---|---|
+//! | `store`, `process` | The state file | Other tasks see only what is on disk |
+//! | `save`, `convert` | Add a copy | The live files are only read |
+//! | `trial` | A scratch copy | The binaries run in a sandbox |
+//! | `restore` | The live files | The start lock is taken first. See also `own_log` |
+//! | `delete` | Removes a copy | The core names the copy |
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -25,7 +35,6 @@ use crate::helper::Job;
 use crate::helper::file_jobs::{FileJob, Location};
 use crate::helper::other_files::Scope;
 use crate::helper::sandbox::Confinement;
-use crate::helper::trial::{self, Step, TrialJob};
 use crate::process::launch::Launch;
 use crate::process::{ProcessIdentity, RunningProcess};
 use crate::storage::files::{io_failure, run_blocking};
@@ -39,7 +48,9 @@ pub struct Session<'a> {
     stored: State,
     /// The database's process, when it was last looked for.
     pub(super) running: Option<ProcessIdentity>,
+    /// The node still serves, so helper jobs run at background priority.
     pub(super) is_rehearsal: bool,
+    /// This step verifies the data after a start.
     pub(super) is_comparison: bool,
     _lock: MutexGuard<'a, ()>,
 }
@@ -83,6 +94,7 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
+    /// Shares the stored state with the tasks that do not hold the lock.
     fn publish(&self) {
         let (memory, records) = (&self.protector.memory, &self.stored.records);
         memory.status.send_replace(records.status());
@@ -113,14 +125,14 @@ impl<'a> Session<'a> {
         })
     }
 
-    /// Moves a store that an earlier release left in the data directory.
+    /// Moves the store of copies that an earlier release left in the data directory.
     pub(super) async fn move_store(&self) {
         let Some(location) = self.location() else {
             return;
         };
         let path = location.path.clone();
         let is_inside = run_blocking(move || Store::open(&path).map(|it| it.is_in_data_dir()));
-        // The daemon's sandbox may hide the directory.
+        // If the daemon's sandbox hides the directory of a database that has run, the helper checks.
         if is_inside
             .await
             .unwrap_or(self.state.last_launch().is_some())
@@ -129,7 +141,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    fn known_location(&self) -> Result<Location, Unknown> {
+    pub(super) fn known_location(&self) -> Result<Location, Unknown> {
         self.location()
             .ok_or_else(|| Unknown::unavailable("the data directory is unknown"))
     }
@@ -139,6 +151,8 @@ impl<'a> Session<'a> {
         self.protector.helper.run(Job::Files(location, job)).await
     }
 
+    /// Replaces live files. The start lock keeps a process manager from starting the database on
+    /// half-restored files, and stays until this host next starts a binary.
     pub(super) async fn restore_files(
         &self,
         copy: CopyId,
@@ -148,82 +162,6 @@ impl<'a> Session<'a> {
         let locked = run_blocking(move || start_lock::lock(&install)).await;
         locked.map_err(io_failure)?;
         self.file_job(FileJob::Restore { copy, models }).await
-    }
-
-    async fn run_trial(
-        &self,
-        task: &DataTask,
-        trial: &Trial,
-        conversion: Option<Conversion>,
-    ) -> Result<TrialOutcome, Unknown> {
-        let (mut steps, mut absent) = (Vec::new(), None);
-        for &binary in &trial.binaries {
-            let why = format!("binary {} is not on this host", binary.short());
-            let launch = self.trial_launch(task, &trial.files, binary).await?;
-            match self.find_release(binary).await {
-                Some(release) => steps.push(Step { release, launch }),
-                None if binary == task.target => return Err(Unknown::unavailable(why)),
-                None => {
-                    absent = Some(Err(format!("cannot be started: {why}")));
-                    break;
-                }
-            }
-        }
-        let mut outcome = TrialOutcome::default();
-        if !steps.is_empty() {
-            let job = self
-                .trial_job(task, trial, self.known_location()?, steps)
-                .await?;
-            let job = TrialJob { conversion, ..job };
-            outcome = self.protector.helper.run(Job::Trial(Box::new(job))).await?;
-        }
-        if outcome.steps.iter().all(Result::is_ok) {
-            outcome.steps.extend(absent);
-        }
-        Ok(outcome)
-    }
-
-    pub(super) async fn trial_job(
-        &self,
-        task: &DataTask,
-        trial: &Trial,
-        location: Location,
-        steps: Vec<Step>,
-    ) -> Result<TrialJob, Unknown> {
-        Ok(TrialJob {
-            location,
-            files: trial.files.clone(),
-            steps,
-            digests: trial.digests.clone(),
-            stops_last: trial.stops_last,
-            conversion: None,
-            is_background: self.is_rehearsal,
-            known_items: self.known_items(),
-            confinement: self.state.confinement.clone(),
-            address: super::peers::resolve_one(&self.protector.address).await?,
-            memory_bytes: self.running.and_then(|it| trial::resident_bytes(it.pid)),
-            start_timeout: task.start_timeout,
-            stop_timeout: task.stop_timeout,
-        })
-    }
-
-    pub(super) async fn find_release(&self, binary: Digest) -> Option<PathBuf> {
-        let (install, digests) = (
-            self.protector.install.clone(),
-            self.protector.memory.digests.clone(),
-        );
-        let directories = match install.releases_dir() {
-            Some(releases) => vec![releases.to_owned()],
-            None => self.protector.binaries.clone(),
-        };
-        run_blocking(move || {
-            let mut stored = directories.iter().map(|it| it.join(binary.to_string()));
-            stored.find(|path| path.exists()).or_else(|| {
-                let is_installed = digests.hash_path(install.program()).ok() == Some(binary);
-                is_installed.then(|| install.swap_path().to_owned())
-            })
-        })
-        .await
     }
 }
 
@@ -251,10 +189,9 @@ impl DataHost for Session<'_> {
             let installed = run_blocking(move || digests.hash_path(install.program()).ok()).await;
             return Ok(Process::Stopped { installed });
         };
-        // The settings of a process that is not verified yet may be what is wrong with it.
-        let restart = self.state.records.restart.as_ref();
-        let is_verified = restart.is_none_or(|restart| restart.started.is_none());
-        if is_verified || self.state.launch_of(digest).is_none() {
+        // Trials reuse these settings. Those of an unverified process may be what is wrong with it,
+        // so they never replace known ones.
+        if !self.state.records.has_started() || self.state.launch_of(digest).is_none() {
             let launch = Launch::from_pid(identity.pid);
             let why = "cannot read the arguments of the database's process";
             let launch = launch.ok_or_else(|| Unknown::failed(why))?;
@@ -364,17 +301,14 @@ impl DataHost for Session<'_> {
         let Some(location) = self.location() else {
             return Ok(Vec::new());
         };
-        let (known, path) = (
-            &self.protector.memory.without_copies,
-            Some(location.path.clone()),
-        );
-        let is_known_empty = *known.borrow() == path;
-        let mut copies = self
-            .protector
-            .helper
-            .list_copies(location, is_known_empty)
-            .await?;
-        known.send_replace(path.filter(|_| copies.is_empty()));
+        let Protector { helper, memory, .. } = self.protector;
+        // `without_copies` caches the directory that was last found to have no copy. `save` and
+        // `convert` clear it.
+        let path = Some(location.path.clone());
+        let is_known_empty = *memory.without_copies.borrow() == path;
+        let mut copies = helper.list_copies(location, is_known_empty).await?;
+        let empty_path = path.filter(|_| copies.is_empty());
+        memory.without_copies.send_replace(empty_path);
         if self.protector.adapter.has_own_log() {
             // No rollback may plan to restore these. An operator can still list and delete them.
             copies.retain(|copy| copy.kind != CopyKind::WholeDirectory);
@@ -401,6 +335,7 @@ impl DataHost for Session<'_> {
             return Ok(OtherFiles::new());
         };
         let (path, source) = (self.known_location()?.path, files.clone());
+        // Most directories have no such file, and seeing that needs no root helper.
         let has_none = run_blocking(move || match source {
             Files::Live => scope.is_absent_from(&path),
             Files::Copy(copy) => Store::open(&path).is_ok_and(|store| {
@@ -421,17 +356,7 @@ impl DataHost for Session<'_> {
         models: Option<&BTreeSet<String>>,
     ) -> Result<(), Unknown> {
         if self.protector.adapter.has_own_log() {
-            // If an earlier release began this restore, undo it, so that the member has its whole log.
-            if self
-                .copies()
-                .await?
-                .iter()
-                .any(|it| it.id == copy.replaced())
-            {
-                return self.restore_files(copy.replaced(), None).await;
-            }
-            tracing::warn!(%copy, "skipped a restore, because the database has its own log");
-            return Ok(());
+            return self.cancel_restore(copy).await;
         }
         self.restore_files(copy.clone(), models.cloned()).await
     }

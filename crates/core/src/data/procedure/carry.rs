@@ -1,6 +1,7 @@
 //! Exports what a restart forgets, imports it into the next process, and reports what a crash lost.
 
 use super::questions::run_trial;
+use super::step::Step;
 use crate::base::digest::Digest;
 use crate::data::carry::{Export, ExportMode, MemoryState, SETTINGS};
 use crate::data::facts::{Facts, Files, Live, Trial};
@@ -27,70 +28,74 @@ pub(super) async fn note_exit(
     Ok(Some(memory))
 }
 
-/// Exports the running process's memory, and adds to the facts what that leaves behind. A rehearsal
-/// only finds that out, and returns what will be carried. Otherwise returns a finding if the database
-/// refuses the export of its settings.
-pub(super) async fn export(
-    host: &mut impl DataHost,
-    records: &mut Records,
-    facts: &mut Facts,
-) -> Result<Option<Finding>, Unknown> {
-    // Both are read before the export, so that neither vouches for a later write.
-    let fence = host.fence();
-    let Some(memory) = note_exit(host, records).await? else {
-        return Ok(None);
-    };
-    let carry = &mut records.carry;
-    if carry.export.is_empty() && records.restart.is_none() {
-        carry.follow(memory, None);
-    }
-    let is_rehearsal = facts.is_rehearsal();
-    match &mut facts.live {
-        Live::Stopped => return Ok(None),
-        Live::Uncounted { why, .. } if why.is_login() => {
-            // The rehearsal has reported a missing login, but a password can change after it.
-            let is_refused = *why == Unknown::LoginRefused && !is_rehearsal;
-            return Ok(is_refused.then(|| Finding::SettingsNotExported(why.clone())));
+impl<H: DataHost> Step<'_, H> {
+    /// Exports the running process's memory, and returns the facts with what that leaves behind. A rehearsal
+    /// only finds that out, and returns what will be carried. Otherwise returns a finding if the database
+    /// refuses the export of its settings.
+    pub(super) async fn export_memory(
+        &mut self,
+        mut facts: Facts,
+    ) -> Result<(Option<Finding>, Facts), Unknown> {
+        let (host, records) = (&mut *self.host, &mut self.records);
+        // Both are read before the export, so that neither vouches for a later write.
+        let fence = host.fence();
+        let Some(memory) = note_exit(host, records).await? else {
+            return Ok((None, facts));
+        };
+        let carry = &mut records.carry;
+        if carry.export.is_empty() && records.restart.is_none() {
+            carry.follow(memory, None);
         }
-        Live::Uncounted { in_use, .. } if carry.is_export_current(memory) => {
-            in_use.clear();
-            return Ok(None);
-        }
-        Live::Uncounted {
-            why: Unknown::NoResponse { .. },
-            ..
-        } => return Ok(None),
-        Live::Counted(_) | Live::Uncounted { .. } => {}
-    }
-    let mode = match carry.is_import_due {
-        _ if is_rehearsal => ExportMode::Probe,
-        true => ExportMode::Merge,
-        false => ExportMode::Replace,
-    };
-    match host.export(mode).await {
-        Ok(mut exported) => {
-            let is_exported = carry.is_import_due && carry.export.secrets > 0;
-            if memory.written_unix_ms.is_some() && !is_exported {
-                exported.left.extend(hidden_by_seal(facts));
+        let is_rehearsal = facts.is_rehearsal();
+        match &mut facts.live {
+            Live::Stopped => return Ok((None, facts)),
+            Live::Uncounted { why, .. } if why.is_login() => {
+                // The rehearsal has reported a missing login, but a password can change after it.
+                let is_refused = *why == Unknown::LoginRefused && !is_rehearsal;
+                let finding = is_refused.then(|| Finding::SettingsNotExported(why.clone()));
+                return Ok((finding, facts));
             }
-            if mode != ExportMode::Probe {
-                carry.export = exported.export;
-                carry.is_export_partial = !exported.left.is_empty();
-                carry.follow(memory, fence);
+            Live::Uncounted { in_use, .. } if carry.is_export_current(memory) => {
+                in_use.clear();
+                return Ok((None, facts));
             }
-            facts.unexportable = Some(exported.left);
-            if mode == ExportMode::Probe {
-                let export = exported.export;
-                return Ok((!export.is_empty()).then_some(Finding::WillCarry(export)));
+            Live::Uncounted {
+                why: Unknown::NoResponse { .. },
+                ..
+            } => return Ok((None, facts)),
+            Live::Counted(_) | Live::Uncounted { .. } => {}
+        }
+        let mode = match carry.is_import_due {
+            _ if is_rehearsal => ExportMode::Probe,
+            true => ExportMode::Merge,
+            false => ExportMode::Replace,
+        };
+        let finding = match host.export(mode).await {
+            Ok(mut exported) => {
+                let is_exported = carry.is_import_due && carry.export.secrets > 0;
+                if memory.written_unix_ms.is_some() && !is_exported {
+                    exported.left.extend(hidden_by_seal(&facts));
+                }
+                if mode != ExportMode::Probe {
+                    carry.export = exported.export;
+                    carry.is_export_partial = !exported.left.is_empty();
+                    carry.follow(memory, fence);
+                }
+                facts.unexportable = Some(exported.left);
+                match mode {
+                    ExportMode::Probe if exported.export.is_empty() => None,
+                    ExportMode::Probe => Some(Finding::WillCarry(exported.export)),
+                    _ => exported.settings_refusal.map(Finding::SettingsNotExported),
+                }
             }
-            Ok(exported.settings_refusal.map(Finding::SettingsNotExported))
-        }
-        Err(why) if why.is_interruption() && facts.counted().is_some() => Err(why),
-        // The decision asks for consent to lose all secrets. The settings need none.
-        Err(why @ Unknown::BadResponse { .. }) if mode != ExportMode::Probe => {
-            Ok(Some(Finding::SettingsNotExported(why)))
-        }
-        Err(_) => Ok(None),
+            Err(why) if why.is_interruption() && facts.counted().is_some() => return Err(why),
+            // The decision asks for consent to lose all secrets. The settings need none.
+            Err(why @ Unknown::BadResponse { .. }) if mode != ExportMode::Probe => {
+                Some(Finding::SettingsNotExported(why))
+            }
+            Err(_) => None,
+        };
+        Ok((finding, facts))
     }
 }
 

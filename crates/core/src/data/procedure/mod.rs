@@ -14,10 +14,14 @@ mod carry;
 mod comparison;
 mod copies;
 mod other_files;
+mod preconditions;
 mod prepare;
 mod questions;
 mod reboot;
+mod restore;
+mod save;
 mod start;
+mod step;
 mod verify;
 
 pub use self::carry::{catch_up, confirm_crash_reported, lost_in_crash};

@@ -1,8 +1,8 @@
 //! Judges the files that no model explains on the live node. A trial cannot see what the running
 //! database saves only at its stop.
 
-use super::prepare::observe;
 use super::questions::{answer, run_trial};
+use super::step::Step;
 use crate::base::digest::Digest;
 use crate::data::OTHER_FILES;
 use crate::data::copy::{CopyKind, newest};
@@ -13,20 +13,44 @@ use crate::data::other_files::evidence::finished_trial;
 use crate::data::other_files::rule::{collapsed, filled_entries};
 use crate::data::reading::{Amount, Loss};
 use crate::data::reasons::{Finding, Hold};
-use crate::data::records::{Records, Restart, is_unbroken};
+use crate::data::records::{Phase, Records, Restart, is_unbroken};
 use crate::data::task::DataTask;
 use crate::data::unknown::Unknown;
 use crate::data::verification::Verdict;
 
-/// Records what the trials of a decision have shown. The caller stores the records.
-pub(super) fn remember(records: &mut Records, facts: &Facts, start: &Start) {
-    let (history, binaries) = (&mut records.file_history, [facts.writer, facts.task.target]);
-    history.cleared = Some((binaries, start.cleared_entries.clone())).filter(|it| !it.1.is_empty());
-    if !facts.task.is_rollback
-        && facts.writer != facts.task.target
-        && let Some(files) = finished_trial(facts, &binaries).and_then(|it| it.stops.get(1))
-    {
-        history.add_baseline(binaries, true, files.clone());
+impl<H: DataHost> Step<'_, H> {
+    /// Records what the trials of a decision have shown. The caller stores the records.
+    pub(super) fn record_other_files(&mut self, facts: &Facts, start: &Start) {
+        let history = &mut self.records.file_history;
+        let binaries = [facts.writer, facts.task.target];
+        history.cleared =
+            Some((binaries, start.cleared_entries.clone())).filter(|it| !it.1.is_empty());
+        if !facts.task.is_rollback
+            && facts.writer != facts.task.target
+            && let Some(files) = finished_trial(facts, &binaries).and_then(|it| it.stops.get(1))
+        {
+            history.add_baseline(binaries, true, files.clone());
+        }
+    }
+
+    /// Checks a rollback or a restore against the files that the stopped database has left.
+    pub(super) async fn check_after_stop(
+        &mut self,
+        task: &DataTask,
+        process: Process,
+        start: Start,
+    ) -> Result<Start, Hold> {
+        let goes_back = task.is_rollback || task.policy.restore_copy.is_some();
+        if !goes_back
+            || !self.records.is_checked()
+            || start.restores_whole_directory
+            || self.host.layout().storage != Storage::Directory
+        {
+            return Ok(start);
+        }
+        let facts = self.observe(task, process, Sampling::Once).await?;
+        let (checked, _) = answer(self.host, facts, |it| decide_after_stop(it, &start)).await?;
+        Ok(checked)
     }
 }
 
@@ -37,7 +61,7 @@ pub(super) async fn has_saved_unseen_models(
     restart: &Restart,
 ) -> Result<bool, Unknown> {
     let (task, models) = (&restart.task, host.layout().in_other_files);
-    let is_unseen = restart.started.is_none() && restart.origin.reading.is_none();
+    let is_unseen = restart.phase() == Phase::NotStarted && restart.origin.reading.is_none();
     if !task.is_rollback || !is_unseen || models.is_empty() {
         return Ok(false);
     }
@@ -45,28 +69,6 @@ pub(super) async fn has_saved_unseen_models(
         Some(copy) => Ok(!host.changed_models(copy).await?.is_disjoint(&models)),
         None => Ok(false),
     }
-}
-
-/// Checks a rollback or a restore against the files that the stopped database has left.
-pub(super) async fn check_after_stop(
-    host: &mut impl DataHost,
-    records: &mut Records,
-    (task, process): (&DataTask, Process),
-    start: Start,
-) -> Result<Start, Hold> {
-    let goes_back = task.is_rollback || task.policy.restore_copy.is_some();
-    if !goes_back
-        || !records.is_checked()
-        || start.restores_whole_directory
-        || host.layout().storage != Storage::Directory
-    {
-        return Ok(start);
-    }
-    let mut facts = observe(host, records, task, process, Sampling::Once).await?;
-    answer(host, &mut facts, |facts| {
-        decide_after_stop(facts, start.clone())
-    })
-    .await
 }
 
 /// Adds to the verdict the files that an update has emptied, and records the baseline. The

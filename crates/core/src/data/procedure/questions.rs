@@ -1,7 +1,7 @@
 //! Gathers the facts that the decision asks for.
 
 use crate::data::copy::CopyId;
-use crate::data::decision::{Start, decide};
+use crate::data::decision::Start;
 use crate::data::facts::{
     Answers, Conversion, Converted, Facts, Question, Stop, Trial, TrialOutcome,
 };
@@ -13,23 +13,16 @@ use crate::data::unknown::Unknown;
 /// How often a trial is run if its files were torn or it was interrupted.
 const TRIAL_ATTEMPTS: usize = 3;
 
-/// Answers the decision's questions until it allows or refuses the start.
-pub(super) async fn answer_and_decide(
-    host: &mut impl DataHost,
-    facts: &mut Facts,
-) -> Result<Start, Hold> {
-    answer(host, facts, decide).await
-}
-
-/// Does the same for any decision.
+/// Answers the decision's questions until it allows or refuses the start. Also returns the facts
+/// with those answers.
 pub(super) async fn answer(
     host: &mut impl DataHost,
-    facts: &mut Facts,
+    mut facts: Facts,
     decide: impl Fn(&Facts) -> Result<Start, Stop>,
-) -> Result<Start, Hold> {
+) -> Result<(Start, Facts), Hold> {
     loop {
-        match decide(facts) {
-            Ok(start) => return Ok(start),
+        match decide(&facts) {
+            Ok(start) => return Ok((start, facts)),
             Err(Stop::Hold(hold)) => return Err(hold),
             Err(Stop::Ask(Question::Trial(trial))) => {
                 let outcome = run_trial(host, &facts.task, &trial).await;
@@ -44,7 +37,7 @@ pub(super) async fn answer(
                 facts.answers.other_files.insert(files, listing);
             }
             Err(Stop::Ask(Question::Convert(model))) => {
-                let converted = convert(host, facts, &model).await;
+                let converted = convert(host, &facts, &model).await;
                 facts.answers.conversions.insert(model, converted);
             }
             Err(Stop::Ask(Question::AfterSave)) => {

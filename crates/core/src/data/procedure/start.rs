@@ -1,20 +1,31 @@
-//! The step while the database is down: save its files, then restore what was decided.
-
-use std::collections::BTreeSet;
+//! The step while the database is down. It confirms the decision from before the stop or decides
+//! again, and then has `save` and `restore` carry it out.
+//!
+//! | `Case`, in order | Decision for this binary | Action |
+//! |---|---|---|
+//! | `Unprotected` | None, and the data is not checked | Start |
+//! | `SameBinary` | None, and it ran last | Start, as after a crash |
+//! | `Undecided` | None | Decide |
+//! | `Uncheckable` | Made without data checks | Keep it |
+//! | `DiscardConfirmed` | An operator's rollback of `--back-up-data`, which discards later writes | Keep it |
+//! | `UnseenRecords` | Did not see what the stop has saved | Decide again |
+//! | `NoRestore` | Replaces no file | Keep it |
+//! | `StillFenced` | Restores, and no client has written since | Keep it |
+//! | `FenceBroken` | Restores, and a client may have written since | Decide again |
+//!
+//! With data checks, a restore therefore discards only the writes that its decision has seen or that
+//! the operator has given up. Nothing is restored while the database runs.
 
 use super::carry::note_exit;
-use super::copies::{delete_spare, retain_replaced, whole_copy_of};
-use super::other_files::{check_after_stop, has_saved_unseen_models};
-use super::prepare::observe;
-use super::questions::answer_and_decide;
+use super::other_files::has_saved_unseen_models;
+use super::questions::answer;
+use super::step::Step;
 use crate::base::digest::Digest;
-use crate::data::copy::{CopyId, CopyKind};
-use crate::data::decision::{Restore, Start};
-use crate::data::facts::Storage;
-use crate::data::host::{DataHost, Process, Sampling};
-use crate::data::reading::models_of;
-use crate::data::reasons::{Finding, Hold};
-use crate::data::records::{Origin, Pending, Records, Restart, is_unbroken};
+use crate::data::copy::CopyId;
+use crate::data::decision::{RestoreChoice, Start, choose_restore, decide};
+use crate::data::host::{DataHost, Fence, Process, Sampling};
+use crate::data::reasons::Hold;
+use crate::data::records::{Origin, Pending, Restart, is_unbroken};
 use crate::data::task::DataTask;
 use crate::data::unknown::Unknown;
 
@@ -27,6 +38,51 @@ pub enum Purpose<'a> {
     Other,
 }
 
+/// See the module's table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Case {
+    Unprotected,
+    SameBinary,
+    Undecided,
+    Uncheckable,
+    DiscardConfirmed,
+    UnseenRecords,
+    NoRestore,
+    StillFenced,
+    FenceBroken,
+}
+
+/// What the host finds once the database has stopped.
+struct AfterStop {
+    is_checked: bool,
+    fence: Option<Fence>,
+    has_unseen_records: bool,
+}
+
+impl Case {
+    fn of(restart: &Restart, binary: Digest, now: &AfterStop) -> Self {
+        let by_operator = !restart.task.policy.recovery;
+        match restart.pending_for(binary) {
+            None if !now.is_checked => Self::Unprotected,
+            None if restart.last_binary() == binary => Self::SameBinary,
+            None => Self::Undecided,
+            Some(_) if !now.is_checked => Self::Uncheckable,
+            Some(it) if it.start.restores_whole_directory && by_operator => Self::DiscardConfirmed,
+            Some(_) if now.has_unseen_records => Self::UnseenRecords,
+            Some(it) if it.start.restores.is_empty() => Self::NoRestore,
+            Some(it) if is_unbroken(it.fence.as_ref(), now.fence.as_ref()) => Self::StillFenced,
+            Some(_) => Self::FenceBroken,
+        }
+    }
+
+    const fn keeps_decision(self) -> bool {
+        matches!(
+            self,
+            Self::Uncheckable | Self::DiscardConfirmed | Self::NoRestore | Self::StillFenced
+        )
+    }
+}
+
 /// Prepares the files for a start of `binary`. The start must not happen if this fails.
 pub async fn before_start(
     host: &mut impl DataHost,
@@ -34,277 +90,109 @@ pub async fn before_start(
     purpose: Purpose<'_>,
 ) -> Result<(), Hold> {
     let mut records = host.load().await?;
-    // A plan of cluster version 1 does not call `protect`, and no `verify` ends its restart.
-    if purpose == Purpose::Rollback
-        && records.restart.is_none()
-        && !records.is_checked()
-        && let Some(copy) = whole_copy_of(host, binary).await?
-    {
-        records.plan_whole_restore(&DataTask::recovery(binary), &copy);
+    // A plan of cluster version 1 does not call `protect`, so its restore is recorded here.
+    if purpose == Purpose::Rollback && records.restart.is_none() && !records.is_checked() {
+        let task = DataTask::recovery(binary);
+        let copies = host.copies().await?;
+        if let RestoreChoice::WholeCopy(copy) = choose_restore(&task, &copies) {
+            records.plan_whole_restore(&task, &copy);
+        }
     }
-    let whole_copy = match purpose {
-        Purpose::BackedUpUpdate(id, writer) => Some((id, writer)),
-        Purpose::Rollback | Purpose::Other => None,
-    };
-    if records.restart.is_some() || records.is_checked() && records.writer != Some(binary) {
-        let process = host.process().await?;
+    let changes_binary = records.is_checked() && records.writer != Some(binary);
+    let mut step = Step { host, records };
+    if step.records.restart.is_some() || changes_binary {
+        let process = step.host.process().await?;
         if matches!(process, Process::Running(_)) {
             return Ok(());
         }
-        save_and_restore(host, &mut records, (binary, process), whole_copy).await?;
-        if !records.is_checked() {
-            records.restart = None;
-            host.store(&records).await?;
+        // This comes first, because a restore replaces the files that show what the process held.
+        note_exit(step.host, &mut step.records).await?;
+        step.finish_restores().await?;
+        step.prepare_files(binary, process, purpose).await?;
+        // Without data checks there is nothing to verify, so the restart ends here.
+        if !step.records.is_checked() {
+            step.records.restart = None;
+            step.store().await?;
         }
     }
-    let Some((id, writer)) = whole_copy else {
-        return Ok(());
-    };
-    // If an earlier plan's copy is still there, its binary has not run since. The files are then
-    // another release's, and must not take the place of that copy.
-    let kind = match whole_copy_of(host, writer).await? {
-        Some(existing) if existing == *id => return Ok(()),
-        Some(_) => {
-            retain_replaced(host, &mut records, id.clone());
-            host.store(&records).await?;
-            CopyKind::Replaced
-        }
-        None => CopyKind::WholeDirectory,
-    };
-    Ok(host.save(id, kind, writer).await?)
+    if let Purpose::BackedUpUpdate(id, writer) = purpose {
+        step.ensure_whole_copy(id, writer).await?;
+    }
+    Ok(())
 }
 
-async fn save_and_restore(
-    host: &mut impl DataHost,
-    records: &mut Records,
-    (binary, process): (Digest, Process),
-    whole_copy: Option<(&CopyId, Digest)>,
-) -> Result<(), Hold> {
-    // A restore replaces the files that show what the process held.
-    note_exit(host, records).await?;
-    finish_restores(host, records).await?;
-    let mut restart = records.restart.clone().unwrap_or_else(|| {
-        let origin = Origin::uncounted(records.writer.unwrap_or(binary));
-        Restart::new(origin, DataTask::recovery(binary))
-    });
-    let pending = restart.pending.take();
-    let pending = pending.filter(|_| restart.task.target == binary);
-    let fence = host.fence();
-    let is_informed = pending.is_some() && !has_saved_unseen_models(host, &restart).await?;
-    let pending = match pending {
-        // A restore is harmless only if no client has written since it was decided. An operator's rollback
-        // of `--back-up-data` discards those writes anyway.
-        Some(pending)
-            if is_informed && pending.start.restores.is_empty()
-                || pending.start.restores_whole_directory && !restart.task.policy.recovery
-                || !records.is_checked()
-                || is_informed && is_unbroken(pending.fence.as_ref(), fence.as_ref()) =>
-        {
-            let task = &restart.task;
-            let checked = check_after_stop(host, records, (task, process), pending.start).await;
-            let mut start = record_refusal(host, records, task, checked).await?;
-            start.findings.retain(|it| !restart.findings.contains(it));
-            restart.findings.append(&mut start.findings);
-            Pending { start, ..pending }
-        }
-        None if !records.is_checked() => return Ok(()),
-        // The binary that ran last starts again, as it would after a crash.
-        None if restart.started.unwrap_or(restart.origin.binary) == binary => {
-            restart.started = Some(binary);
-            records.restart = Some(restart);
-            return Ok(host.store(records).await?);
-        }
-        outdated => {
-            if restart.task.target != binary {
-                restart.task = DataTask::recovery(binary);
-            }
-            let task = &restart.task;
-            let mut facts = observe(host, records, task, process, Sampling::Once).await?;
-            let decided = answer_and_decide(host, &mut facts).await;
-            let mut start = record_refusal(host, records, task, decided).await?;
-            // What was accepted has been reported with the first decision.
-            start.findings.clear();
-            let save = outdated.and_then(|outdated| outdated.save);
-            Pending { start, fence, save }
-        }
-    };
-    // Once it is recorded, a restore blocks every start until it has completed.
-    for Restore { copy, .. } in &pending.start.restores {
-        if host.copies().await?.iter().all(|it| it.id != *copy) {
-            return Err(Hold::NoSuchCopy(copy.clone()));
-        }
-    }
-    let replaced = save(host, records, &mut restart, &pending, whole_copy).await?;
-    let restores = pending.start.restores;
-    for restore in &restores {
-        report_restore(host, &mut restart, restore, replaced.as_ref()).await?;
-    }
-    // These files may be all that is left of what the operator agreed to lose.
-    let in_memory = host.layout().in_memory;
-    let accepted = &restart.task.policy.accept_loss;
-    let replaces_data = restart.task.is_rollback || !restores.is_empty();
-    let is_whole = pending.start.restores_whole_directory;
-    if let Some(copy) =
-        replaced.filter(|_| is_whole || replaces_data && !accepted.is_subset(&in_memory))
-    {
-        retain_replaced(host, records, copy);
-    }
-    restart.unfinished.clone_from(&restores);
-    // A restore of everything returns to the origin, and undoes the earlier restores.
-    if restores.iter().any(|restore| restore.models.is_none()) {
-        restart.restores.clear();
-    }
-    restart.restores.extend(restores);
-    restart.is_unchecked = is_whole;
-    if is_whole {
-        // A retry must not return to the data that was replaced on purpose.
-        (restart.origin, records.last_reading) = (Origin::uncounted(binary), None);
-    }
-    let missing = std::mem::take(&mut restart.missing);
-    restart.suspect.extend(models_of(&missing));
-    (restart.pending, restart.started) = (None, Some(binary));
-    restart.start_fence = host.fence();
-    records.restart = Some(restart);
-    host.store(records).await?;
-    Ok(finish_restores(host, records).await?)
-}
-
-/// Stores why a rollback was refused, for `status`.
-async fn record_refusal(
-    host: &mut impl DataHost,
-    records: &mut Records,
-    task: &DataTask,
-    decided: Result<Start, Hold>,
-) -> Result<Start, Hold> {
-    if let Err(hold) = &decided {
-        records.refused_rollback = task.is_rollback.then(|| hold.clone());
-        host.store(records).await?;
-    }
-    decided
-}
-
-/// Copies the live files, so that the next binary cannot destroy the only instance of anything.
-/// Returns the copy, if one was made.
-async fn save(
-    host: &mut impl DataHost,
-    records: &mut Records,
-    restart: &mut Restart,
-    pending: &Pending,
-    whole_copy: Option<(&CopyId, Digest)>,
-) -> Result<Option<CopyId>, Hold> {
-    let task = restart.task.clone();
-    if host.layout().storage != Storage::Directory || task.is_irreversible {
-        return Ok(None);
-    }
-    let writer = restart.started.unwrap_or(restart.origin.binary);
-    // The origin's binary may have started again before any copy was made.
-    let is_first = restart.origin.copy.is_none() && writer == restart.origin.binary;
-    let whole_copy = whole_copy.filter(|(_, binary)| is_first && *binary == writer);
-    let whole_copy = whole_copy.map(|(id, _)| id);
-    let is_whole = pending.start.restores_whole_directory;
-    let restored = pending.start.restores.first().filter(|_| is_whole);
-    let name = restored
-        .map(|it| it.copy.replaced())
-        .or(whole_copy.cloned());
-    let id = match &pending.save {
-        Some(id) => id.clone(),
-        None => {
-            let copies = host.copies().await?;
-            let numbers = copies.iter().filter_map(|copy| copy.id.number());
-            records.last_copy = numbers.fold(records.last_copy, u64::max) + 1;
-            let unused = name.filter(|id| copies.iter().all(|copy| copy.id != *id));
-            unused.unwrap_or_else(|| CopyId::numbered(records.last_copy))
-        }
-    };
-    records.restart = Some(Restart {
-        pending: Some(Pending {
-            save: Some(id.clone()),
-            ..pending.clone()
-        }),
-        ..restart.clone()
-    });
-    host.store(records).await?;
-    let restores = &pending.start.restores;
-    let kind = match whole_copy {
-        Some(whole) if *whole == id => CopyKind::WholeDirectory,
-        _ if is_first && !task.is_rollback && restores.is_empty() => CopyKind::BeforeUpdate,
-        _ => CopyKind::Replaced,
-    };
-    // Read before the copy, so that a fence that is raised later does not vouch for it.
-    let fence = host.fence();
-    let mut saved = host.save(&id, kind, writer).await;
-    if saved.as_ref().is_err_and(Unknown::is_disk_full) && delete_spare(host, records).await? {
-        saved = host.save(&id, kind, writer).await;
-    }
-    // The files are only of interest for a diagnosis if a current copy replaces them.
-    let is_superseded = !is_whole && restores.iter().any(|restore| restore.models.is_none());
-    let returns_to_writer = task.is_rollback && task.target == writer && restores.is_empty();
-    match saved {
-        Err(_) if is_superseded || returns_to_writer => return Ok(None),
-        saved => saved?,
-    }
-    if is_first {
-        restart.origin.copy = Some((id.clone(), fence));
-    }
-    if !is_superseded {
-        restart.saved.push(id.clone());
-    }
-    Ok(Some(id))
-}
-
-/// Adds the finding for a restore that changes a model's files.
-async fn report_restore(
-    host: &mut impl DataHost,
-    restart: &mut Restart,
-    restore: &Restore,
-    replaced: Option<&CopyId>,
-) -> Result<(), Unknown> {
-    let models: BTreeSet<String> = match &restore.models {
-        Some(models) => models.clone(),
-        None => &host.changed_models(&restore.copy).await? & &host.layout().restorable,
-    };
-    if restore.copy.is_converted() {
-        restart.findings.push(Finding::Converted { models });
-    } else if !models.is_empty() {
-        restart.findings.push(Finding::Restored {
-            models,
-            from: restore.copy.clone(),
-            replaced: replaced.cloned(),
+impl<H: DataHost> Step<'_, H> {
+    /// Takes the action of the module's table.
+    async fn prepare_files(
+        &mut self,
+        binary: Digest,
+        process: Process,
+        purpose: Purpose<'_>,
+    ) -> Result<(), Hold> {
+        // Changes go to a draft, so that a refusal leaves the stored restart as it was.
+        let mut restart = self.records.restart.clone().unwrap_or_else(|| {
+            let origin = Origin::uncounted(self.records.writer.unwrap_or(binary));
+            Restart::new(origin, DataTask::recovery(binary))
         });
-    }
-    Ok(())
-}
-
-/// Runs the restores that were recorded and have not completed.
-pub(super) async fn finish_restores(
-    host: &mut impl DataHost,
-    records: &mut Records,
-) -> Result<(), Unknown> {
-    let is_due = |it: &Restart| !it.unfinished.is_empty() || it.is_unchecked;
-    let Some(mut restart) = records.restart.clone().filter(is_due) else {
-        return Ok(());
-    };
-    // An operator can lift the start lock. Files must not change under the process.
-    if matches!(host.process().await?, Process::Running(_)) {
-        restart.unfinished.clear();
-    }
-    for restore in &restart.unfinished {
-        let (copy, models) = (&restore.copy, restore.models.as_ref());
-        match host.restore(copy, models).await {
-            Err(why) if why.is_disk_full() && delete_spare(host, records).await? => {
-                host.restore(copy, models).await?;
+        let earlier = restart.pending_for(binary).cloned();
+        let now = AfterStop {
+            is_checked: self.records.is_checked(),
+            fence: self.host.fence(),
+            has_unseen_records: earlier.is_some()
+                && has_saved_unseen_models(self.host, &restart).await?,
+        };
+        let pending = match (Case::of(&restart, binary, &now), earlier) {
+            (Case::Unprotected, _) => return Ok(()),
+            (Case::SameBinary, _) => {
+                (restart.pending, restart.started) = (None, Some(binary));
+                self.records.restart = Some(restart);
+                return Ok(self.store().await?);
             }
-            result => result?,
+            (case, Some(kept)) if case.keeps_decision() => {
+                let task = &restart.task;
+                let checked = self.check_after_stop(task, process, kept.start).await;
+                let mut start = self.record_refusal(task, checked).await?;
+                start.findings.retain(|it| !restart.findings.contains(it));
+                restart.findings.append(&mut start.findings);
+                Pending { start, ..kept }
+            }
+            (_, outdated) => {
+                // Consent that was given for another binary does not apply.
+                if restart.task.target != binary {
+                    restart.task = DataTask::recovery(binary);
+                }
+                Pending {
+                    start: self.decide_again(&restart.task, process).await?,
+                    fence: now.fence,
+                    save: outdated.and_then(|outdated| outdated.save),
+                }
+            }
+        };
+        self.save_and_restore(restart, pending, purpose).await
+    }
+
+    async fn decide_again(&mut self, task: &DataTask, process: Process) -> Result<Start, Hold> {
+        let facts = self.observe(task, process, Sampling::Once).await?;
+        let decided = answer(self.host, facts, decide).await;
+        let decided = decided.map(|(start, _)| start);
+        let mut start = self.record_refusal(task, decided).await?;
+        // What was accepted has been reported with the first decision.
+        start.findings.clear();
+        Ok(start)
+    }
+
+    /// Stores why a rollback was refused, for `status`.
+    async fn record_refusal(
+        &mut self,
+        task: &DataTask,
+        decided: Result<Start, Hold>,
+    ) -> Result<Start, Hold> {
+        if let Err(hold) = &decided {
+            self.records.refused_rollback = task.is_rollback.then(|| hold.clone());
+            self.store().await?;
         }
+        decided
     }
-    restart.unfinished.clear();
-    records.restart = Some(restart.clone());
-    host.store(records).await?;
-    // Otherwise the next rollback to this binary would restore the `--back-up-data` copy again.
-    for restore in restart.restores.iter().filter(|_| restart.is_unchecked) {
-        host.delete(&restore.copy).await?;
-    }
-    Ok(())
 }
 
 /// Forgets the restart in progress, because a database backup replaces all data on purpose.
@@ -315,4 +203,62 @@ pub async fn abandon(host: &mut impl DataHost) -> Result<(), Unknown> {
     }
     (records.restart, records.writer, records.last_reading) = (None, None, None);
     host.store(&records).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::decision::Restore;
+
+    #[test]
+    fn decision_is_kept_only_if_it_discards_no_unseen_write() {
+        let [old, new] = ["old", "new"].map(|name| Digest::of(name.as_bytes()));
+        let plain = Start::default();
+        let whole = Start::on_whole_copy(&CopyId::numbered(1));
+        let restore = Start {
+            restores: vec![Restore::everything(&CopyId::numbered(1))],
+            ..Start::default()
+        };
+        let fence = || Fence("fence".to_owned());
+        for (start, binary, conditions, expected, is_kept) in [
+            (None, old, "unchecked", Case::Unprotected, false),
+            (None, new, "", Case::SameBinary, false),
+            (Some(&restore), new, "fenced", Case::SameBinary, false),
+            (None, old, "fenced", Case::Undecided, false),
+            (Some(&whole), old, "unchecked", Case::Uncheckable, true),
+            (
+                Some(&whole),
+                old,
+                "operator unseen",
+                Case::DiscardConfirmed,
+                true,
+            ),
+            (
+                Some(&plain),
+                old,
+                "fenced unseen",
+                Case::UnseenRecords,
+                false,
+            ),
+            (Some(&plain), old, "", Case::NoRestore, true),
+            (Some(&restore), old, "fenced", Case::StillFenced, true),
+            (Some(&restore), old, "operator", Case::FenceBroken, false),
+            (Some(&whole), old, "", Case::FenceBroken, false),
+        ] {
+            let mut restart = Restart::new(Origin::uncounted(new), DataTask::recovery(old));
+            restart.task.policy.recovery = !conditions.contains("operator");
+            restart.pending = start.cloned().map(|start| Pending {
+                start,
+                fence: Some(fence()),
+                save: None,
+            });
+            let now = AfterStop {
+                is_checked: !conditions.contains("unchecked"),
+                fence: conditions.contains("fenced").then(fence),
+                has_unseen_records: conditions.contains("unseen"),
+            };
+            let case = Case::of(&restart, binary, &now);
+            assert_eq!((case, case.keeps_decision()), (expected, is_kept));
+        }
+    }
 }

@@ -11,7 +11,7 @@ use crate::data::facts::Storage;
 use crate::data::host::{DataHost, Process};
 use crate::data::reading::{Amount, Loss};
 use crate::data::reasons::{Finding, Hold};
-use crate::data::records::{Records, Restart};
+use crate::data::records::{Phase, Records, Restart};
 use crate::data::unknown::Unknown;
 
 /// Returns the findings if the node may serve.
@@ -59,7 +59,7 @@ async fn try_verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
         return Err(Hold::NotVerified(Unknown::NoResponse { detail }));
     };
     // The restart was abandoned before the stop.
-    if restart.started.is_none() && binary == restart.origin.binary {
+    if restart.phase() == Phase::NotStarted && binary == restart.origin.binary {
         records.restart = None;
         // The process may have crashed meanwhile. `catch_up` repeats an import that fails.
         let _ = import(host, &mut records, binary).await;

@@ -1,0 +1,87 @@
+//! Proposes `restart --restore-copy`. It restores only the models that `--accept-loss` names, so the
+//! operator has accepted the loss of their later changes.
+//!
+//! | Case, in order | Refusal |
+//! |---|---|
+//! | The copy is absent or holds a conversion | `NoSuchCopy` |
+//! | No named model has files | `NothingToRestore` |
+//! | A name is unknown | `NoSuchModel` |
+//! | The target fails its trial on the copy | `DoesNotStart`, `UnreadableCopy` |
+
+use std::collections::BTreeSet;
+
+use super::{Judgement, Restore, Start, does_not_start, survivors};
+use crate::data::OTHER_FILES;
+use crate::data::copy::CopyId;
+use crate::data::facts::{Facts, Files, Stop, Trial};
+use crate::data::reading::{Amount, Loss, Reading, merge};
+use crate::data::reasons::Hold;
+use crate::plans::data_policy::REPLICATED_WRITES;
+
+pub(super) fn propose(facts: &Facts, copy: &CopyId) -> Result<Judgement, Stop> {
+    // A converted copy lacks every other model.
+    if copy.is_converted() || !facts.copies.iter().any(|known| known.id == *copy) {
+        return Err(Hold::NoSuchCopy(copy.clone()).into());
+    }
+    let models = accepted_restorable(facts);
+    check_names(facts, &models)?;
+    let expected = match facts.task.policy.skip_rehearsal {
+        true => None,
+        false => Some(read_copy(facts, copy, &models)?),
+    };
+    let loss = |model: &String| Loss::new(model, Amount::ChangesSince(copy.clone()));
+    let named = models.intersection(&facts.task.policy.accept_loss);
+    let losses = merge(named.map(loss).collect(), facts.situation.missing());
+    let start = Start {
+        survivors: expected.as_ref().map(|it| survivors(facts, it)),
+        restores: vec![Restore {
+            copy: copy.clone(),
+            models: Some(models),
+            expected,
+        }],
+        ..Start::default()
+    };
+    Ok(Judgement { losses, start })
+}
+
+/// Fails if there are no `models` to restore, or if another name in `--accept-loss` is unknown.
+fn check_names(facts: &Facts, models: &BTreeSet<String>) -> Result<(), Stop> {
+    let mut restorable = facts.layout.restorable.clone();
+    restorable.insert(OTHER_FILES.to_owned());
+    if models.is_empty() {
+        return Err(Hold::NothingToRestore { restorable }.into());
+    }
+    // The restart itself may need consent for a model that no copy restores.
+    for model in facts.task.policy.accept_loss.difference(models) {
+        let mut readings = facts.counted().into_iter().chain(&facts.earlier);
+        let is_known = model == REPLICATED_WRITES
+            || facts.layout.in_memory.contains(model)
+            || readings.any(|reading| reading.models.contains_key(model));
+        if !is_known {
+            let model = model.clone();
+            return Err(Hold::NoSuchModel { model, restorable }.into());
+        }
+    }
+    Ok(())
+}
+
+/// Returns what the target reads from the copy. Fails if it cannot read one of `models`.
+fn read_copy(facts: &Facts, copy: &CopyId, models: &BTreeSet<String>) -> Result<Reading, Stop> {
+    let trial = Trial::new(&Files::Copy(copy.clone()), &[facts.task.target]);
+    let reading = facts.trial(trial)?.step(0).map_err(does_not_start)?;
+    let mut losses = reading.newly_unread(facts.counted().unwrap_or(&Reading::default()));
+    losses.retain(|loss| models.contains(&loss.model));
+    if !losses.is_empty() {
+        let copy = copy.clone();
+        return Err(Hold::UnreadableCopy { copy, losses }.into());
+    }
+    Ok(reading.clone())
+}
+
+/// Returns the models whose loss is accepted and that have files to restore.
+pub(super) fn accepted_restorable(facts: &Facts) -> BTreeSet<String> {
+    let accepted = facts.task.policy.accepted(&facts.layout.in_other_files);
+    let has_files =
+        |model: &&String| facts.layout.restorable.contains(*model) || *model == OTHER_FILES;
+    accepted.iter().filter(has_files).cloned().collect()
+}

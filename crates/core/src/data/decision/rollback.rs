@@ -1,0 +1,199 @@
+//! Proposes a rollback that keeps as much of the current data as the old binary can read.
+//!
+//! | Case, in order | Restores | Losses |
+//! |---|---|---|
+//! | The files are as the target left them | Nothing | What is not saved |
+//! | `--skip-rehearsal` | The models in `--accept-loss` | Their changes, and what is missing |
+//! | The rehearsal still applies | Its conversions | None |
+//! | Automatic, the node is out, and the host has no trials | Nothing | What is missing |
+//! | Otherwise, after a trial | Conversions, then what is still unreadable | The changes to the latter, and what no copy has |
+//!
+//! `copy` is always the copy of the target's own files from before the update. The caller refuses
+//! a proposal with a loss that the operator has not accepted.
+
+use std::collections::BTreeSet;
+
+use super::conversions::Conversions;
+use super::named_models::accepted_restorable;
+use super::{Judgement, Restore, Start, does_not_start, keep_files, survivors, uncounted_changes};
+use crate::data::conversion::{Outcome, convert};
+use crate::data::copy::{CopyId, CopyKind};
+use crate::data::evidence::{self, Evidence};
+use crate::data::facts::{Facts, Live, Stop};
+use crate::data::reading::{Amount, Loss, Reading, merge, models_of};
+use crate::data::reasons::{Finding, Hold};
+use crate::data::situation::Situation;
+use crate::data::unknown::Unknown;
+
+pub(super) fn propose(facts: &Facts) -> Result<Judgement, Stop> {
+    let copy = facts.targets_copy(CopyKind::BeforeUpdate);
+    if gets_own_files(facts, copy)? {
+        return evidence::only_unsaved(facts).map(keep_files);
+    }
+    if facts.task.policy.skip_rehearsal {
+        return Ok(without_trial(facts, copy));
+    }
+    if let Some(proposal) = as_rehearsed(facts)? {
+        return Ok(proposal);
+    }
+    let is_out = facts.situation != Situation::Verified || facts.live == Live::Stopped;
+    match evidence::gather(facts) {
+        // This host can never run a trial, and its node does not serve. Starting the old binary
+        // destroys nothing, because the files are saved first and the node is verified afterwards.
+        Err(Stop::Hold(Hold::NotRehearsed(Unknown::Unavailable { .. })))
+            if facts.task.policy.recovery && is_out =>
+        {
+            Ok(without_trial(facts, copy))
+        }
+        evidence => after_trial(facts, copy, evidence?),
+    }
+}
+
+/// Whether the target starts on files that are as it left them.
+fn gets_own_files(facts: &Facts, copy: Option<&CopyId>) -> Result<bool, Stop> {
+    let is_writer = facts.writer == facts.task.target;
+    // Unchanged files say nothing about a model that is saved only later.
+    let has_unsaved_model = facts.counted().is_some_and(|live| {
+        live.states
+            .iter()
+            .any(|(model, state)| state.saves_late && live.has_records(model))
+    });
+    Ok(match (&facts.situation, copy) {
+        (Situation::Verified, _) => is_writer && facts.live == Live::Stopped,
+        (Situation::Fenced { .. }, _) if is_writer => true,
+        _ if has_unsaved_model && !is_writer => false,
+        (_, Some(copy)) => facts.changed_since(copy)?.is_empty(),
+        (_, None) => false,
+    })
+}
+
+/// Proposes to restore exactly the models that the operator named.
+fn without_trial(facts: &Facts, copy: Option<&CopyId>) -> Judgement {
+    let missing = facts.situation.missing();
+    let models = accepted_restorable(facts);
+    let Some(copy) = copy.filter(|_| !models.is_empty()) else {
+        return keep_files(missing);
+    };
+    let changes = uncounted_changes(&(&models & &facts.task.policy.accept_loss));
+    let mut start = Start::default();
+    start.restores.push(Restore {
+        copy: copy.clone(),
+        models: Some(models),
+        expected: None,
+    });
+    let losses = merge(changes, missing);
+    Judgement { losses, start }
+}
+
+/// Proposes the conversions with which a rehearsed rollback keeps everything, so that the drained
+/// node need not wait for the same trials again.
+fn as_rehearsed(facts: &Facts) -> Result<Option<Judgement>, Stop> {
+    let Some(models) = evidence::unrehearsed(facts) else {
+        return Ok(None);
+    };
+    let mut proposal = keep_files(Vec::new());
+    for model in models {
+        match convert(facts, model)? {
+            Outcome::Proven(restore) => proposal.start.restores.push(*restore),
+            Outcome::Interrupted(_) | Outcome::Impossible => return Ok(None),
+        }
+    }
+    Ok(Some(proposal))
+}
+
+/// Proposes to convert what the target could not read in its trial, and to restore the rest of that.
+fn after_trial(
+    facts: &Facts,
+    copy: Option<&CopyId>,
+    evidence: Evidence<'_>,
+) -> Result<Judgement, Stop> {
+    let readable = readable_part(&evidence);
+    let conversions = Conversions::of(facts, &evidence.unreadable)?;
+    let unsaved = conversions.remaining(evidence.unsaved);
+    let unreadable = conversions.remaining(evidence.unreadable);
+    let uncounted = written_without_route(facts, copy, evidence.target.ok())?;
+    let (restore, lost) = restore_unreadable(facts, copy, evidence.target, unreadable)?;
+    let losses = [unsaved, merge(lost, uncounted)].concat();
+    // Consent is not requested for a loss that another attempt may avoid.
+    for (model, why) in conversions.interrupted {
+        if losses.iter().any(|loss| loss.model == model) {
+            return Err(Hold::NotConverted { model, why }.into());
+        }
+    }
+    let start = Start {
+        restores: conversions.proven.into_values().chain(restore).collect(),
+        survivors: evidence.target.ok().map(|it| survivors(facts, it)),
+        readable,
+        findings: evidence.findings,
+        ..Start::default()
+    };
+    Ok(Judgement { losses, start })
+}
+
+/// Returns what the target read, without the models that were unreadable or torn.
+fn readable_part(evidence: &Evidence<'_>) -> Option<Reading> {
+    let mut unproven = models_of(&evidence.unreadable);
+    for finding in &evidence.findings {
+        if let Finding::Torn { model } = finding {
+            unproven.insert(model.clone());
+        }
+    }
+    Some(evidence.target.ok()?.only(|it| !unproven.contains(it)))
+}
+
+/// Returns the models that have been written since the copy, but that neither binary can count.
+/// The route is then renamed or mistyped, and nothing shows that the target reads them.
+fn written_without_route(
+    facts: &Facts,
+    copy: Option<&CopyId>,
+    target: Option<&Reading>,
+) -> Result<Vec<Loss>, Stop> {
+    let (Some(live), Some(copy), Some(target)) = (facts.counted(), copy, target) else {
+        return Ok(Vec::new());
+    };
+    let mut losses = Vec::new();
+    for model in live.uncounted() {
+        if facts.writer != facts.task.target
+            && target.lacks(&model)
+            && target.uncounted().contains(&model)
+            && facts.changed_since(copy)?.contains(&model)
+        {
+            losses.push(Loss::new(&model, Amount::Uncounted));
+        }
+    }
+    Ok(losses)
+}
+
+/// Returns the restore of what the target cannot read, and the losses. `target` is what it read in
+/// its trial, or why it did not start.
+fn restore_unreadable(
+    facts: &Facts,
+    copy: Option<&CopyId>,
+    target: Result<&Reading, &str>,
+    unreadable: Vec<Loss>,
+) -> Result<(Option<Restore>, Vec<Loss>), Stop> {
+    let (models, unrestorable) = match (target, copy) {
+        (_, None) => (BTreeSet::new(), unreadable),
+        // Any file that has changed may be the cause.
+        (Err(_), Some(copy)) => (facts.changed_since(copy)?, Vec::new()),
+        (Ok(reading), Some(_)) => {
+            // The files of a model that the target lacks stay in place for the next roll.
+            let can_restore = |it: &Loss| {
+                facts.layout.restorable.contains(&it.model) && !reading.lacks(&it.model)
+            };
+            let (restorable, others): (Vec<_>, _) = unreadable.into_iter().partition(can_restore);
+            (models_of(&restorable), others)
+        }
+    };
+    let Some(copy) = copy.filter(|_| !models.is_empty()) else {
+        target.map_err(does_not_start)?;
+        return Ok((None, unrestorable));
+    };
+    let cost = evidence::cost_of_restore(facts, copy, &models, target.ok())?;
+    let restore = Restore {
+        copy: copy.clone(),
+        models: Some(models),
+        expected: Some(cost.restored.clone()),
+    };
+    Ok((Some(restore), merge(cost.losses, unrestorable)))
+}

@@ -1,0 +1,122 @@
+//! Carries out a decision. It chooses nothing, and its order makes a crash harmless:
+//!
+//! | Step | After a crash |
+//! |---|---|
+//! | 1. Check that every source exists | Nothing has changed |
+//! | 2. Copy the live files | The repeat uses the same copy |
+//! | 3. Store the restores as `unfinished` | No binary starts until they have completed |
+//! | 4. Replace the files, and clear `unfinished` | The next step repeats the restores |
+
+use super::copies::{delete_spare, retain_replaced};
+use super::start::Purpose;
+use super::step::Step;
+use crate::data::copy::CopyId;
+use crate::data::decision::{Restore, Start};
+use crate::data::host::{DataHost, Process};
+use crate::data::reasons::{Finding, Hold};
+use crate::data::records::{Pending, Restart};
+use crate::data::task::DataTask;
+use crate::data::unknown::Unknown;
+
+impl<H: DataHost> Step<'_, H> {
+    pub(super) async fn save_and_restore(
+        &mut self,
+        mut restart: Restart,
+        pending: Pending,
+        purpose: Purpose<'_>,
+    ) -> Result<(), Hold> {
+        // Once it is recorded, a restore without a source would block every start for good.
+        for Restore { copy, .. } in &pending.start.restores {
+            if self.host.copies().await?.iter().all(|it| it.id != *copy) {
+                return Err(Hold::NoSuchCopy(copy.clone()));
+            }
+        }
+        let saved = self.save(&restart, &pending, purpose).await?;
+        let start = pending.start;
+        for restore in &start.restores {
+            let replaced = saved.as_ref().map(|(copy, _)| copy.clone());
+            let finding = self.describe(restore, replaced).await?;
+            restart.findings.extend(finding);
+        }
+        if let Some((copy, fence)) = saved {
+            if restart.needs_origin_copy() {
+                restart.origin.copy = Some((copy.clone(), fence));
+            }
+            // Files that the origin's copy supersedes are only of interest for a diagnosis.
+            if !start.returns_to_origin() {
+                restart.saved.push(copy.clone());
+            }
+            // This copy may be all that is left of what the operator agreed to lose.
+            if self.may_discard_records(&restart.task, &start) {
+                retain_replaced(&*self.host, &mut self.records, copy);
+            }
+        }
+        if start.restores_whole_directory {
+            self.records.last_reading = None;
+        }
+        restart.record_start(start, self.host.fence());
+        self.records.restart = Some(restart);
+        self.store().await?;
+        Ok(self.finish_restores().await?)
+    }
+
+    fn may_discard_records(&self, task: &DataTask, start: &Start) -> bool {
+        let in_memory = self.host.layout().in_memory;
+        let accepts_stored_loss = !task.policy.accept_loss.is_subset(&in_memory);
+        let replaces_data = task.is_rollback || !start.restores.is_empty();
+        start.restores_whole_directory || (replaces_data && accepts_stored_loss)
+    }
+
+    /// Returns the finding for a restore that changes a model's files.
+    async fn describe(
+        &mut self,
+        restore: &Restore,
+        replaced: Option<CopyId>,
+    ) -> Result<Option<Finding>, Unknown> {
+        let from = restore.copy.clone();
+        let models = match &restore.models {
+            Some(models) => models.clone(),
+            None => &self.host.changed_models(&from).await? & &self.host.layout().restorable,
+        };
+        if from.is_converted() {
+            return Ok(Some(Finding::Converted { models }));
+        }
+        Ok((!models.is_empty()).then_some(Finding::Restored {
+            models,
+            from,
+            replaced,
+        }))
+    }
+
+    /// Runs the restores that were recorded and have not completed.
+    pub(super) async fn finish_restores(&mut self) -> Result<(), Unknown> {
+        let is_due = |it: &Restart| !it.unfinished.is_empty() || it.is_unchecked;
+        let Some(mut restart) = self.records.restart.clone().filter(is_due) else {
+            return Ok(());
+        };
+        // An operator has lifted the start lock and started the database. The restores are dropped,
+        // because files must not change under a process.
+        if matches!(self.host.process().await?, Process::Running(_)) {
+            restart.unfinished.clear();
+        }
+        for restore in &restart.unfinished {
+            let (copy, models) = (&restore.copy, restore.models.as_ref());
+            match self.host.restore(copy, models).await {
+                Err(why)
+                    if why.is_disk_full() && delete_spare(self.host, &self.records).await? =>
+                {
+                    self.host.restore(copy, models).await?;
+                }
+                result => result?,
+            }
+        }
+        restart.unfinished.clear();
+        self.records.restart = Some(restart.clone());
+        self.store().await?;
+        // A restored `--back-up-data` copy is deleted, or the next rollback would restore it again.
+        for restore in restart.restores.iter().filter(|_| restart.is_unchecked) {
+            self.host.delete(&restore.copy).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,117 @@
+//! Copies the files of the stopped database, so that neither a restore nor the next binary can
+//! destroy the only instance of anything. An existing copy is never overwritten.
+//!
+//! | The files | `CopyKind` |
+//! |---|---|
+//! | The origin's, before an update with `--back-up-data` | `WholeDirectory` |
+//! | The origin's, before an update or a restart that restores nothing | `BeforeUpdate` |
+//! | Any others | `Replaced` |
+//!
+//! If the copy fails, so does the start, except in the two cases of `is_optional`.
+
+use super::copies::{delete_spare, retain_replaced, whole_copy_of};
+use super::start::Purpose;
+use super::step::Step;
+use crate::base::digest::Digest;
+use crate::data::copy::{CopyId, CopyKind};
+use crate::data::decision::Start;
+use crate::data::facts::Storage;
+use crate::data::host::{DataHost, Fence};
+use crate::data::records::{Pending, Restart};
+use crate::data::unknown::Unknown;
+
+impl<H: DataHost> Step<'_, H> {
+    /// Returns the copy, if one was made, and the fence at that time.
+    pub(super) async fn save(
+        &mut self,
+        restart: &Restart,
+        pending: &Pending,
+        purpose: Purpose<'_>,
+    ) -> Result<Option<(CopyId, Option<Fence>)>, Unknown> {
+        let (task, start) = (&restart.task, &pending.start);
+        if self.host.layout().storage != Storage::Directory || task.is_irreversible {
+            return Ok(None);
+        }
+        let (writer, is_origin) = (restart.last_binary(), restart.needs_origin_copy());
+        let whole_copy = match purpose {
+            Purpose::BackedUpUpdate(id, owner) if is_origin && owner == writer => Some(id),
+            _ => None,
+        };
+        let id = match &pending.save {
+            Some(id) => id.clone(),
+            None => self.allocate_id(start, whole_copy).await?,
+        };
+        // The ID is stored first, so that a repeat after a crash makes no second copy.
+        self.records.restart = Some(Restart {
+            pending: Some(Pending {
+                save: Some(id.clone()),
+                ..pending.clone()
+            }),
+            ..restart.clone()
+        });
+        self.store().await?;
+        let is_plain_update = !task.is_rollback && start.restores.is_empty();
+        let kind = match whole_copy {
+            Some(whole) if *whole == id => CopyKind::WholeDirectory,
+            _ if is_origin && is_plain_update => CopyKind::BeforeUpdate,
+            _ => CopyKind::Replaced,
+        };
+        // Read before the copy, so that a fence that is raised later does not vouch for it.
+        let fence = self.host.fence();
+        let mut saved = self.host.save(&id, kind, writer).await;
+        let is_disk_full = saved.as_ref().is_err_and(Unknown::is_disk_full);
+        if is_disk_full && delete_spare(self.host, &self.records).await? {
+            saved = self.host.save(&id, kind, writer).await;
+        }
+        match saved {
+            Ok(()) => Ok(Some((id, fence))),
+            Err(_) if is_optional(restart, start) => Ok(None),
+            Err(why) => Err(why),
+        }
+    }
+
+    /// Returns an unused ID: the name that `--back-up-data` gives the copy, or else the next number.
+    async fn allocate_id(
+        &mut self,
+        start: &Start,
+        whole_copy: Option<&CopyId>,
+    ) -> Result<CopyId, Unknown> {
+        let name = match start.restores.first() {
+            Some(restore) if start.restores_whole_directory => Some(restore.copy.replaced()),
+            _ => whole_copy.cloned(),
+        };
+        let copies = self.host.copies().await?;
+        let numbers = copies.iter().filter_map(|copy| copy.id.number());
+        self.records.last_copy = numbers.fold(self.records.last_copy, u64::max) + 1;
+        let unused = name.filter(|id| copies.iter().all(|copy| copy.id != *id));
+        Ok(unused.unwrap_or_else(|| CopyId::numbered(self.records.last_copy)))
+    }
+
+    /// Makes the `--back-up-data` copy, unless `save` or an earlier attempt has made it.
+    pub(super) async fn ensure_whole_copy(
+        &mut self,
+        id: &CopyId,
+        writer: Digest,
+    ) -> Result<(), Unknown> {
+        let kind = match whole_copy_of(self.host, writer).await? {
+            Some(existing) if existing == *id => return Ok(()),
+            // An earlier plan's copy is still there, so its binary has not run since. The files are
+            // another release's, and must not take the place of that copy.
+            Some(_) => {
+                retain_replaced(&*self.host, &mut self.records, id.clone());
+                self.store().await?;
+                CopyKind::Replaced
+            }
+            None => CopyKind::WholeDirectory,
+        };
+        self.host.save(id, kind, writer).await
+    }
+}
+
+/// Whether the start is safe without a copy: the origin's copy already holds every acknowledged
+/// write, or a rollback starts the binary that wrote the files and replaces none of them.
+fn is_optional(restart: &Restart, start: &Start) -> bool {
+    let task = &restart.task;
+    let returns_to_writer = task.is_rollback && task.target == restart.last_binary();
+    start.returns_to_origin() || (returns_to_writer && start.restores.is_empty())
+}

@@ -1,0 +1,97 @@
+//! What the steps before a start share: the host, the records, and the gathering of the facts.
+
+use crate::base::digest::Digest;
+use crate::data::facts::{Answers, Facts, Live, Stage, Storage};
+use crate::data::host::{DataHost, Process, Sampling};
+use crate::data::records::{Records, Restart};
+use crate::data::situation::Situation;
+use crate::data::task::DataTask;
+use crate::data::unknown::Unknown;
+
+/// One run of `rehearse`, `protect` or `before_start`.
+pub(super) struct Step<'a, H> {
+    pub host: &'a mut H,
+    /// A change is durable only after `store`.
+    pub records: Records,
+}
+
+impl<H: DataHost> Step<'_, H> {
+    pub async fn store(&mut self) -> Result<(), Unknown> {
+        self.host.store(&self.records).await
+    }
+
+    /// Gathers the facts that every decision needs. If the data is verified, it also records the
+    /// writer and the count.
+    pub async fn observe(
+        &mut self,
+        task: &DataTask,
+        process: Process,
+        sampling: Sampling,
+    ) -> Result<Facts, Unknown> {
+        let origin = self.records.restart.as_ref().map(|it| it.origin.clone());
+        let copies = match self.host.layout().storage {
+            Storage::Directory => self.host.copies().await?,
+            Storage::Memory | Storage::Unknown => Vec::new(),
+        };
+        // The fence vouches only for a copy that still exists.
+        let saved = origin.as_ref().and_then(|origin| origin.copy.as_ref());
+        let is_saved = saved.is_some_and(|(id, _)| copies.iter().any(|copy| copy.id == *id));
+        let fence = self.host.fence().filter(|_| is_saved);
+        let in_memory = self.host.layout().in_memory;
+        let situation = Situation::of(&self.records, fence.as_ref(), task.target, &in_memory);
+        let (writer, live) = match (&situation, &origin, process) {
+            // The facts describe the copy, whatever runs on the live files.
+            (Situation::Fenced { .. }, Some(origin), _) => (origin.binary, Live::Stopped),
+            (_, _, Process::Running(binary)) => (binary, self.count(sampling).await?),
+            (_, _, Process::Stopped { installed }) => {
+                let last = self.records.restart.as_ref().map(Restart::last_binary);
+                let writer = last.or(self.records.writer).or(installed);
+                (writer.unwrap_or(task.target), Live::Stopped)
+            }
+        };
+        if !self.records.has_started() {
+            self.records.writer = Some(writer);
+            if let Live::Counted(reading) = &live {
+                self.records.last_reading = Some(reading.clone());
+            }
+        }
+        let counted = origin.and_then(|it| it.reading).map(|(reading, _)| reading);
+        Ok(Facts {
+            task: task.clone(),
+            layout: self.host.layout(),
+            situation,
+            stage: self.drained_stage(task.target, writer),
+            writer,
+            live,
+            earlier: counted.or(self.records.last_reading.clone()),
+            unexportable: None,
+            copies,
+            file_history: self.records.file_history.clone(),
+            answers: Answers::default(),
+        })
+    }
+
+    async fn count(&mut self, sampling: Sampling) -> Result<Live, Unknown> {
+        let why = match self.host.count(sampling).await {
+            Ok(reading) => return Ok(Live::Counted(reading)),
+            Err(why) => why,
+        };
+        let (layout, memory) = (self.host.layout(), self.host.memory().await?);
+        // Only a data directory can show that the models in memory are unused.
+        let mut in_use = layout.in_memory;
+        in_use.retain(|_| layout.storage != Storage::Directory || memory.is_in_use());
+        Ok(Live::Uncounted { why, in_use })
+    }
+
+    /// Returns what the last rehearsal showed, as far as it concerned these binaries.
+    fn drained_stage(&self, target: Digest, writer: Digest) -> Stage {
+        let rehearsed = self.records.rehearsed.clone();
+        let rehearsed = rehearsed.filter(|(binary, _)| *binary == target);
+        let readable = self.records.readable.clone();
+        let readable = readable.filter(|(binaries, _)| *binaries == [target, writer]);
+        Stage::Drained {
+            survivors: rehearsed.map(|(_, survivors)| survivors),
+            readable: readable.map(|(_, reading)| Box::new(reading)),
+        }
+    }
+}

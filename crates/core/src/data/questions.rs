@@ -1,0 +1,205 @@
+//! The facts that are expensive to gather, and how the pure decision asks for them.
+//!
+//! The decision looks such a fact up in `Answers`. A missing or failed answer stops it, so neither
+//! can be taken for evidence:
+//!
+//! | Answer | Lookup returns | What follows |
+//! |---|---|---|
+//! | Present | The fact | The decision continues |
+//! | Absent | `Stop::Ask` | `procedure` gathers it, and runs the decision again |
+//! | Failed | `Hold::NotRehearsed` | A refusal that may advise `--skip-rehearsal` |
+//! | Failed while a loss is suspected | `Hold::Failed` | A refusal without that advice |
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::copy::CopyId;
+use super::facts::{Facts, Files};
+use super::other_files::OtherFiles;
+use super::reading::Reading;
+use super::reasons::Hold;
+use super::unknown::Unknown;
+use crate::base::digest::Digest;
+
+/// A run of binaries, one after the other, on one scratch copy of some files.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Trial {
+    pub files: Files,
+    pub binaries: Vec<Digest>,
+    /// The models whose content the first two binaries also hash.
+    pub digests: BTreeSet<String>,
+    /// The last binary is stopped cleanly, like the others.
+    pub stops_last: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrialOutcome {
+    /// What each binary read, up to and including the first that failed. The error is worded to
+    /// follow "the database".
+    pub steps: Vec<Result<Reading, String>>,
+    /// The models whose files changed during every attempt to copy them.
+    pub torn: BTreeSet<String>,
+    /// The files that no model explains, after each clean stop.
+    #[serde(default)]
+    pub stops: Vec<OtherFiles>,
+}
+
+/// The export of one model into a copy of its own.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Conversion {
+    pub model: String,
+    pub copy: CopyId,
+}
+
+#[derive(Debug, Clone)]
+pub struct Converted {
+    pub copy: CopyId,
+    /// The counts and fingerprints of what was exported.
+    pub reading: Reading,
+}
+
+/// A fact that the decision needs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Question {
+    Trial(Trial),
+    /// Which models' live files differ from those in this copy?
+    Changes(CopyId),
+    /// Which of these files does no model explain?
+    OtherFiles(Files),
+    /// What does the live database hold by now?
+    Recount,
+    /// What does it hold once it has saved again? This discards the answers to all other questions.
+    AfterSave,
+    /// What does the writer export of this model?
+    Convert(String),
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct Answers {
+    pub trials: BTreeMap<Trial, Result<TrialOutcome, Unknown>>,
+    pub changes: BTreeMap<CopyId, BTreeSet<String>>,
+    pub other_files: BTreeMap<Files, OtherFiles>,
+    pub conversions: BTreeMap<String, Result<Converted, Unknown>>,
+    pub recount: Option<Result<Reading, Unknown>>,
+    /// One reading for each save that was awaited.
+    pub after_save: Vec<Result<Reading, Unknown>>,
+}
+
+/// Why the decision is not a start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Stop {
+    Ask(Question),
+    Hold(Hold),
+}
+
+impl From<Hold> for Stop {
+    fn from(hold: Hold) -> Self {
+        Self::Hold(hold)
+    }
+}
+
+impl Trial {
+    pub fn new(files: &Files, binaries: &[Digest]) -> Self {
+        Self {
+            files: files.clone(),
+            binaries: binaries.to_vec(),
+            digests: BTreeSet::new(),
+            stops_last: false,
+        }
+    }
+
+    pub(super) fn with_stops(files: &Files, binaries: &[Digest]) -> Self {
+        Self {
+            stops_last: true,
+            ..Self::new(files, binaries)
+        }
+    }
+}
+
+impl TrialOutcome {
+    pub fn step(&self, index: usize) -> Result<&Reading, &str> {
+        match self.steps.get(index) {
+            Some(step) => step.as_ref().map_err(String::as_str),
+            None => Err("was not started"),
+        }
+    }
+}
+
+impl Facts {
+    pub(super) fn trial(&self, trial: Trial) -> Result<&TrialOutcome, Stop> {
+        match self.answers.trials.get(&trial) {
+            Some(Ok(outcome)) => Ok(outcome),
+            // An earlier trial has shown a shortfall, so the refusal must not advise skipping trials.
+            Some(Err(why)) if !self.answers.after_save.is_empty() => {
+                Err(Hold::Failed(why.clone()).into())
+            }
+            Some(Err(why)) => Err(Hold::NotRehearsed(why.clone()).into()),
+            None => Err(Stop::Ask(Question::Trial(trial))),
+        }
+    }
+
+    /// Returns a further trial after a shortfall in `model`. If it fails, the refusal does
+    /// not advise skipping trials.
+    pub(super) fn confirming_trial(
+        &self,
+        binaries: &[Digest],
+        model: &str,
+    ) -> Result<&TrialOutcome, Stop> {
+        // Naming the model also keeps the first trial from being taken as the answer.
+        let trial = Trial {
+            digests: [model.to_owned()].into(),
+            ..Trial::new(&self.files(), binaries)
+        };
+        match self.trial(trial) {
+            Err(Stop::Hold(Hold::NotRehearsed(why))) => Err(Hold::Failed(why).into()),
+            result => result,
+        }
+    }
+
+    /// Whether a trial of the current files has read too little of a stored model, without consent.
+    pub(super) fn has_seen_shortfall(&self) -> bool {
+        let trials = self.answers.trials.iter();
+        let trials = trials.filter(|(trial, _)| trial.files == self.files());
+        let mut outcomes = trials.flat_map(|(_, outcome)| outcome);
+        outcomes.any(|outcome| self.shows_shortfall(outcome))
+    }
+
+    fn shows_shortfall(&self, outcome: &TrialOutcome) -> bool {
+        let before = self.counted().or(outcome.step(0).ok());
+        let mut losses = Vec::new();
+        for read in outcome.steps.iter().flatten() {
+            losses.extend(read.damage_since(self.earlier.as_ref().unwrap_or(&Reading::default())));
+            losses.extend(before.into_iter().flat_map(|it| it.losses(read)));
+        }
+        let excused = &outcome.torn | &self.layout.in_memory;
+        let mut models = losses.iter().map(|loss| &loss.model);
+        models.any(|model| !excused.contains(model) && !self.accepts(model))
+    }
+
+    /// Returns the models whose files may differ from those in `copy`.
+    pub(super) fn changed_since(&self, copy: &CopyId) -> Result<BTreeSet<String>, Stop> {
+        match &self.files() {
+            Files::Copy(current) if current == copy => Ok(BTreeSet::new()),
+            // Two copies are never compared, so anything may differ.
+            Files::Copy(_) => {
+                let mut all = self.layout.restorable.clone();
+                all.insert(super::OTHER_FILES.to_owned());
+                Ok(all)
+            }
+            Files::Live => {
+                let changes = self.answers.changes.get(copy).cloned();
+                changes.ok_or_else(|| Stop::Ask(Question::Changes(copy.clone())))
+            }
+        }
+    }
+
+    pub(super) fn recount(&self) -> Result<&Reading, Stop> {
+        match &self.answers.recount {
+            Some(Ok(reading)) => Ok(reading),
+            // Only a suspected loss leads here, so the refusal must not advise skipping the check.
+            Some(Err(why)) => Err(Hold::Failed(why.clone()).into()),
+            None => Err(Stop::Ask(Question::Recount)),
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Turns a trial into a job for the root helper, which runs the binaries on a scratch copy.
+
+use std::path::PathBuf;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::data::facts::{Conversion, Trial, TrialOutcome};
+use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_core::host_machine::DataTask;
+
+use super::session::Session;
+use crate::helper::Job;
+use crate::helper::file_jobs::Location;
+use crate::helper::trial::{self, Step, TrialJob};
+use crate::storage::files::run_blocking;
+
+impl Session<'_> {
+    /// Runs the trial's binaries up to the first that this host lacks. That one counts as a failed
+    /// step, unless it is the target, without which the trial shows nothing.
+    pub(super) async fn run_trial(
+        &self,
+        task: &DataTask,
+        trial: &Trial,
+        conversion: Option<Conversion>,
+    ) -> Result<TrialOutcome, Unknown> {
+        let (mut steps, mut absent) = (Vec::new(), None);
+        for &binary in &trial.binaries {
+            let why = format!("binary {} is not on this host", binary.short());
+            let launch = self.trial_launch(task, &trial.files, binary).await?;
+            match self.find_release(binary).await {
+                Some(release) => steps.push(Step { release, launch }),
+                None if binary == task.target => return Err(Unknown::unavailable(why)),
+                None => {
+                    absent = Some(Err(format!("cannot be started: {why}")));
+                    break;
+                }
+            }
+        }
+        let mut outcome = TrialOutcome::default();
+        if !steps.is_empty() {
+            let job = self
+                .trial_job(task, trial, self.known_location()?, steps)
+                .await?;
+            let job = TrialJob { conversion, ..job };
+            outcome = self.protector.helper.run(Job::Trial(Box::new(job))).await?;
+        }
+        if outcome.steps.iter().all(Result::is_ok) {
+            outcome.steps.extend(absent);
+        }
+        Ok(outcome)
+    }
+
+    pub(super) async fn trial_job(
+        &self,
+        task: &DataTask,
+        trial: &Trial,
+        location: Location,
+        steps: Vec<Step>,
+    ) -> Result<TrialJob, Unknown> {
+        Ok(TrialJob {
+            location,
+            files: trial.files.clone(),
+            steps,
+            digests: trial.digests.clone(),
+            stops_last: trial.stops_last,
+            conversion: None,
+            is_background: self.is_rehearsal,
+            known_items: self.known_items(),
+            confinement: self.state.confinement.clone(),
+            address: super::peers::resolve_one(&self.protector.address).await?,
+            memory_bytes: self.running.and_then(|it| trial::resident_bytes(it.pid)),
+            start_timeout: task.start_timeout,
+            stop_timeout: task.stop_timeout,
+        })
+    }
+
+    /// Returns the path of a stored or installed binary.
+    pub(super) async fn find_release(&self, binary: Digest) -> Option<PathBuf> {
+        let (install, digests) = (
+            self.protector.install.clone(),
+            self.protector.memory.digests.clone(),
+        );
+        let directories = match install.releases_dir() {
+            Some(releases) => vec![releases.to_owned()],
+            None => self.protector.binaries.clone(),
+        };
+        run_blocking(move || {
+            let mut stored = directories.iter().map(|it| it.join(binary.to_string()));
+            stored.find(|path| path.exists()).or_else(|| {
+                let is_installed = digests.hash_path(install.program()).ok() == Some(binary);
+                is_installed.then(|| install.swap_path().to_owned())
+            })
+        })
+        .await
+    }
+}
