@@ -149,6 +149,7 @@ fn host_commands(state: &State) -> Vec<Command> {
                             sequence,
                             database,
                             report: report.clone(),
+                            outlook: None,
                         }));
                     }
                 }

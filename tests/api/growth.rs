@@ -303,6 +303,7 @@ impl SimulatedRoll {
             sequence: node.sequence + 1,
             database,
             report,
+            outlook: None,
         };
         self.append(node.member, observation.into()).await;
     }

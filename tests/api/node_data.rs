@@ -9,7 +9,7 @@ use aegis_updates_core::data::status::{LossCause, LostData};
 use aegis_updates_core::fleet::observation::{Notice, Report};
 use aegis_updates_core::state_machine::commands::RaiseVersion;
 use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_host::agent::cluster_link::{ClusterLink as _, ProposalError};
+use aegis_updates_host::cluster_link::{ClusterLink as _, ProposalError};
 use aegis_updates_server::control::agent_link::AgentLink;
 use aegis_updates_server::control::notifier::message::message;
 use aegis_updates_server::control::peers::{client, wire};

@@ -114,6 +114,7 @@ fn entries() -> Vec<(&'static str, Submission)> {
             records: Some(23),
             cause: LossCause::Restart,
         })),
+        outlook: None,
     };
     let commands = [
         ("open_term", Command::OpenTerm(OpenTerm { idle_ms: None })),

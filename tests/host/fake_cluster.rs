@@ -15,8 +15,7 @@ use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::host_machine::AppliedState;
 use aegis_updates_core::plans::deadlines::Deadlines;
 use aegis_updates_host::adapter::Peer;
-use aegis_updates_host::agent::cluster_link::{ClusterLink, ProposalError};
-use aegis_updates_host::binary::fetch::peer_fetch::Piece;
+use aegis_updates_host::cluster_link::{ClusterLink, Piece, ProposalError};
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
@@ -153,7 +152,7 @@ impl ClusterLink for FakeCluster {
         member: &NodeName,
         _: Digest,
         offset: u64,
-    ) -> BoxFuture<'_, Result<Piece, String>> {
+    ) -> BoxFuture<'_, anyhow::Result<Piece>> {
         let mut binaries = self.senders.iter().chain(&self.stored_binaries);
         let source = binaries.find(|(name, _)| name == member);
         let piece = source.map(|(_, bytes)| {
@@ -164,7 +163,7 @@ impl ClusterLink for FakeCluster {
                 size: Some(bytes.len() as u64),
             }
         });
-        Box::pin(async { piece.ok_or_else(|| "the transfer failed".to_owned()) })
+        Box::pin(async { piece.ok_or_else(|| anyhow::anyhow!("the transfer failed")) })
     }
 
     fn contact_age(&self) -> Duration {

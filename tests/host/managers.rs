@@ -12,6 +12,7 @@ use std::time::Duration;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::host_machine::LaunchConfig;
+use aegis_updates_host::binary::install::running::copy_running_binary;
 use aegis_updates_host::binary::{apply_binary, prepare};
 use aegis_updates_host::installation::install::Install;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
@@ -138,9 +139,7 @@ async fn pm2_database_is_swapped_and_restarted() {
     };
     let (expected, own) = (launch(before.pid), host.root.path().join("own/db"));
     relocation::check_movable(before.pid).unwrap();
-    relocation::copy_running_binary(before.pid, &own)
-        .await
-        .unwrap();
+    copy_running_binary(before.pid, &own).await.unwrap();
     let install = Install::from(&own).with_shared(Some(path.clone()));
     let manager = ExternalManager::new(
         Pm2::new("db".to_owned(), home.clone()),

@@ -13,14 +13,13 @@ use std::time::Duration;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_host::adapter::aegis::Credentials;
 use aegis_updates_host::binary::archive::release_dirs;
-use aegis_updates_host::binary::install::start_lock;
-use aegis_updates_host::binary::{
-    DigestCache, Running, apply_binary, backup_current_binary, prepare,
-};
+use aegis_updates_host::binary::{Running, apply_binary, backup_current_binary, prepare};
 use aegis_updates_host::installation::install::Install;
 use aegis_updates_host::installation::marker;
+use aegis_updates_host::installation::start_lock;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::launch::Launch;
+use aegis_updates_host::storage::digests::DigestCache;
 use aegis_updates_host::storage::files;
 use aegis_updates_host::supervisor::log;
 

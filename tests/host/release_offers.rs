@@ -198,7 +198,8 @@ async fn same_binary_cannot_have_two_versions() {
     let error = fixture
         .try_sign("repository", &archive_manifest)
         .await
-        .unwrap_err();
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("already signed as 1.0.0"), "{error}");
     // Re-signing the same version to add the omitted binary digest is allowed.
     let archive_manifest = Manifest {

@@ -4,8 +4,8 @@
 use std::fs;
 use std::slice::from_ref;
 
+use aegis_updates_core::advice::repository_expiry;
 use aegis_updates_core::base::base64::Base64;
-use aegis_updates_core::releases::expiry;
 use aegis_updates_core::releases::manifest::Manifest;
 use aegis_updates_host::trust::editor::LocalRepository;
 use aegis_updates_host::trust::keys::keygen;
@@ -30,7 +30,7 @@ async fn repository_lasts_three_years() {
         let now = start + YEAR * step / 24 - YEAR / 100;
         let wall_ms = now.as_millisecond().try_into().unwrap();
         let editor = LocalRepository::new(fixture.path("repository")).at(now);
-        if let Some(warning) = expiry::wait(&repository, wall_ms) {
+        if let Some(warning) = repository_expiry::wait(&repository, wall_ms) {
             assert!(
                 warning.detail.contains("root metadata expires in"),
                 "{warning:?}"
@@ -84,7 +84,7 @@ async fn expired_root_stops_the_publisher_until_it_is_renewed() {
     let later = Timestamp::now() + YEAR * 2;
     let wall_ms = later.as_millisecond().try_into().unwrap();
     assert!(
-        expiry::wait(&repository, wall_ms)
+        repository_expiry::wait(&repository, wall_ms)
             .unwrap()
             .detail
             .contains("has expired")
@@ -95,6 +95,7 @@ async fn expired_root_stops_the_publisher_until_it_is_renewed() {
             .renew(&key, YEAR)
             .await
             .unwrap_err()
+            .to_string()
             .contains("release rotate")
     );
     editor
@@ -121,6 +122,7 @@ async fn irreversible_release_cannot_be_removed() {
             .remove(&release.version, &key, YEAR)
             .await
             .unwrap_err()
+            .to_string()
             .contains("must stay listed")
     );
 }

@@ -29,7 +29,12 @@ async fn duplicate_key_counts_once() {
     let rejection = editor
         .init(&[one.clone(), one.clone()], 2, &key, YEAR)
         .await;
-    assert!(rejection.unwrap_err().contains("2 distinct keys"));
+    assert!(
+        rejection
+            .unwrap_err()
+            .to_string()
+            .contains("2 distinct keys")
+    );
     assert!(editor.init(&[one, other], 2, &key, YEAR).await.is_ok());
 }
 
@@ -88,6 +93,7 @@ async fn rotated_key_is_rejected_after_new_root() {
     assert!(
         rotation_with_stolen_key
             .unwrap_err()
+            .to_string()
             .contains("1 required, 0 of those given are current")
     );
     editor

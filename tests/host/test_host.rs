@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_host::binary::DigestCache;
 use aegis_updates_host::process::RunningProcess;
+use aegis_updates_host::storage::digests::DigestCache;
 use aegis_updates_host::supervisor::{self, BuiltinManager};
 use aegis_updates_host::supervisor::{Settings, Status};
 use aegis_updates_testbed::support::node::{NODE_TIMEOUT, NodeSetup};
@@ -228,7 +228,7 @@ async fn supervisor_body() {
     if let Ok(path) = std::env::var(SUPERVISOR_ENV) {
         let settings = read_settings(&path);
         let reload_settings = move || Ok(read_settings(&path));
-        let load_adapter = || Err("this host has no configuration file".to_owned());
+        let load_adapter = || Err(anyhow::anyhow!("this host has no configuration file"));
         supervisor::run(settings, Arc::new(reload_settings), Arc::new(load_adapter))
             .await
             .unwrap();

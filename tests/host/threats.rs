@@ -123,6 +123,7 @@ impl RepositoryFixture {
         editor
             .add(&file, manifest, &[self.key_path(name)], YEAR)
             .await
+            .map_err(|error| format!("{error:#}"))
     }
 
     /// Returns the builders whose certificates the host requires.
@@ -421,7 +422,7 @@ async fn failed_add_leaves_repository_unchanged() {
     let add = async |version: &str, key: &str| {
         let (manifest, keys) = (manifest(version), [fixture.path(key)]);
         let added = editor.add(&file, &manifest, &keys, YEAR);
-        added.await.unwrap_err()
+        added.await.unwrap_err().to_string()
     };
     // Adding fails if the version is already signed with other content, or if the root key signs
     // it.

@@ -7,8 +7,8 @@
 //! Each suggestion for the final state is tried as the first command, and each must lead there.
 
 use aegis_updates_cli::Cli;
-use aegis_updates_core::decision::attention::explain;
-use aegis_updates_core::decision::wait_reasons::{Help, Wait, WaitKind};
+use aegis_updates_core::advice::attention::explain;
+use aegis_updates_core::advice::wait_reasons::{Help, Wait, WaitKind};
 use aegis_updates_core::plans::data_policy::DataPolicy;
 use aegis_updates_core::plans::gates::Gate;
 use aegis_updates_core::plans::plan::{Direction, Status};

@@ -10,7 +10,8 @@ use crate::simulate;
 
 /// The modules that contain the rules. The other pure modules mostly define types and messages,
 /// which the API and CLI tests cover.
-const DEFAULT_FILES: [&str; 4] = [
+const DEFAULT_FILES: [&str; 5] = [
+    "crates/core/src/advice/**",
     "crates/core/src/base/**",
     "crates/core/src/state_machine/**",
     "crates/core/src/decision/**",

@@ -16,6 +16,12 @@ impl fmt::Display for Failure {
     }
 }
 
+impl From<anyhow::Error> for Failure {
+    fn from(error: anyhow::Error) -> Self {
+        Self(format!("{error:#}"))
+    }
+}
+
 impl From<String> for Failure {
     fn from(message: String) -> Self {
         Self(message)

@@ -19,11 +19,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use aegis_updates_core::advice::attention::check_pending_plan;
 use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::{NodeName, PlanId, SnapshotId};
-use aegis_updates_core::decision::attention::check_pending_plan;
 use aegis_updates_core::fleet::observation::Outlook;
 use aegis_updates_core::plans::balancer_waits::BalancerWait;
 use aegis_updates_core::plans::cost::Cost;
@@ -258,7 +258,7 @@ impl Plan {
                 .map(|until| until.run_ms.saturating_sub(state.run_ms())),
             failure: crate::scopes::failure(state, plan),
             turned_for: plan.rollback.as_ref().map(|cause| cause.class),
-            detail: aegis_updates_core::decision::wait_reasons::plan_detail(plan),
+            detail: aegis_updates_core::advice::wait_reasons::plan_detail(plan),
             cost: plan.cost,
             took_ms: plan
                 .ended_wall_ms

@@ -9,12 +9,12 @@
 use std::collections::BTreeMap;
 use std::ops::Deref;
 
+use aegis_updates_core::advice::wait_reasons::Wait;
 use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::base64::Base64;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::data::copy::CopyId;
-use aegis_updates_core::decision::wait_reasons::Wait;
 use aegis_updates_core::dry_run;
 use aegis_updates_core::fleet::label::Label;
 use aegis_updates_core::plans::deadlines::Deadlines;

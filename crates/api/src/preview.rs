@@ -7,10 +7,11 @@
 use std::sync::Arc;
 
 use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::advice::forecast::Forecast;
+use aegis_updates_core::advice::{attention, handover};
 use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::base::version::Cluster;
-use aegis_updates_core::decision::forecast::Forecast;
-use aegis_updates_core::decision::{attention, gates, handoff, handover, order};
+use aegis_updates_core::decision::{gates, handoff, order};
 use aegis_updates_core::fleet::node::Node;
 use aegis_updates_core::fleet::view::{ClusterView, Liveness};
 use aegis_updates_core::plans::balancer_waits::{BalancerWait, optional_under};

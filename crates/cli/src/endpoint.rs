@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use aegis_updates_api::client::{Client, Endpoint, Settings};
 use aegis_updates_host::storage::files;
+use anyhow::Context as _;
 use serde::Deserialize;
 
 use super::Session;
@@ -113,13 +114,13 @@ pub(crate) fn endpoint(text: &str) -> Result<Endpoint, Failure> {
 }
 
 /// Reads a token from a file, or from stdin if `path` is `-`.
-pub fn read_secret(path: &Path) -> Result<String, String> {
+pub fn read_secret(path: &Path) -> anyhow::Result<String> {
     let text = if path == Path::new("-") {
         files::read_text_from(std::io::stdin())
     } else {
         files::read_text(path)
     };
-    let text = text.map_err(|error| format!("failed to read {}: {error}", path.display()))?;
+    let text = text.with_context(|| format!("failed to read {}", path.display()))?;
     Ok(text.trim().to_owned())
 }
 

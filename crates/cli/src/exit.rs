@@ -148,8 +148,8 @@ impl From<Exit> for ExitCode {
 }
 
 impl Failure {
-    pub fn usage(message: impl Into<String>) -> Self {
-        Self::Usage(message.into())
+    pub fn usage(message: impl std::fmt::Display) -> Self {
+        Self::Usage(format!("{message:#}"))
     }
 
     /// Prints the error, includes it in the command's JSON or YAML output, and returns its exit code.

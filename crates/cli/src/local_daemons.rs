@@ -7,6 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_host::storage::files;
+use anyhow::{Context as _, anyhow, bail};
 use serde::Deserialize;
 
 use crate::args::{DEFAULT_CONFIG, Verb};
@@ -71,7 +72,7 @@ struct Daemon {
 
 /// Returns the control sockets to try, in order. If the choice would be a guess, returns an error
 /// that lists them.
-pub(crate) fn find_sockets(target: Target) -> Result<Vec<PathBuf>, String> {
+pub(crate) fn find_sockets(target: Target) -> anyhow::Result<Vec<PathBuf>> {
     find_in(Path::new(DEFAULT_CONFIG), Path::new(DEFAULT_SOCKET), target)
 }
 
@@ -79,7 +80,7 @@ fn find_in(
     default_config: &Path,
     default_socket: &Path,
     target: Target,
-) -> Result<Vec<PathBuf>, String> {
+) -> anyhow::Result<Vec<PathBuf>> {
     let configs = list_configs(files::parent(default_config));
     let has_instances = configs.iter().any(|path| path != default_config);
     if target == Target::Offline || !has_instances || default_socket.exists() {
@@ -89,7 +90,7 @@ fn find_in(
     for path in &configs {
         match read_daemon(path, default_socket) {
             Ok(daemon) => daemons.extend(daemon),
-            Err(error) => read_error = read_error.or(Some(error)),
+            Err(error) => read_error = read_error.or(Some(format!("{error:#}"))),
         }
     }
     // A stopped daemon goes last, because each failed attempt delays the command.
@@ -99,7 +100,7 @@ fn find_in(
         .as_deref()
         .or_else(|| find_ambiguity(&daemons, target))
     {
-        return Err(describe_choices(reason, &daemons));
+        bail!(describe_choices(reason, &daemons));
     }
     if daemons.is_empty() {
         return Ok(vec![default_socket.to_owned()]);
@@ -129,12 +130,12 @@ fn list_configs(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Returns `None` if the file configures no daemon, or if its daemon has not joined a cluster.
-fn read_daemon(config: &Path, default_socket: &Path) -> Result<Option<Daemon>, String> {
+fn read_daemon(config: &Path, default_socket: &Path) -> anyhow::Result<Option<Daemon>> {
     let Some(text) = read_if_present(config)? else {
         return Ok(None);
     };
     // The parser's own error quotes the file, which can contain secrets.
-    let malformed = |path: &Path| format!("failed to parse {}", path.display());
+    let malformed = |path: &Path| anyhow!("failed to parse {}", path.display());
     let Config { node: Some(node) } = toml::from_str(&text).map_err(|_| malformed(config))? else {
         return Ok(None);
     };
@@ -149,11 +150,11 @@ fn read_daemon(config: &Path, default_socket: &Path) -> Result<Option<Daemon>, S
     }))
 }
 
-fn read_if_present(path: &Path) -> Result<Option<String>, String> {
+fn read_if_present(path: &Path) -> anyhow::Result<Option<String>> {
     match files::read_settings(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(format!("failed to read {}: {error}", path.display())),
+        Err(error) => Err(error).with_context(|| format!("failed to read {}", path.display())),
     }
 }
 
@@ -226,7 +227,7 @@ mod tests {
         }
 
         /// Returns the names of the daemons that `command` would contact.
-        fn find(&self, command: &str) -> Result<Vec<String>, String> {
+        fn find(&self, command: &str) -> anyhow::Result<Vec<String>> {
             let line = format!("aegis-updates {command}");
             let cli = Cli::parse_args(line.split(' ').map(Into::into).collect(), Detail::Common);
             let target = Target::of(&cli.unwrap().verb);
@@ -251,7 +252,7 @@ mod tests {
         let host = Host::with(&[("config", "test"), ("a", "prod")]);
         assert_eq!(host.find("restart").unwrap(), ["config"]);
         fs::remove_file(host.path("config.sock")).unwrap();
-        let error = host.find("restart").unwrap_err();
+        let error = host.find("restart").unwrap_err().to_string();
         assert!(error.contains("a.sock  # a in cluster prod"), "{error}");
         assert!(error.contains("config.sock"), "{error}");
         host.find("release keygen release.key").unwrap();
@@ -266,7 +267,12 @@ mod tests {
         );
         for command in ["cluster moved c host:1", "cache get key", "journal verify"] {
             assert_eq!(one.find(command).unwrap(), ["a"]);
-            assert!(two.find(command).unwrap_err().contains("single member"));
+            assert!(
+                two.find(command)
+                    .unwrap_err()
+                    .to_string()
+                    .contains("single member")
+            );
         }
     }
 
@@ -275,7 +281,7 @@ mod tests {
         for file in ["b.toml", "b/member.json"] {
             let host = Host::with(&[("a", "prod"), ("b", "prod")]);
             fs::write(host.path(file), "{").unwrap();
-            let error = host.find("status").unwrap_err();
+            let error = host.find("status").unwrap_err().to_string();
             assert!(error.contains(file) && error.contains("a.sock"), "{error}");
         }
     }

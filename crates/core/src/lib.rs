@@ -28,6 +28,7 @@ pub mod host_model;
 pub mod journal;
 pub mod plans;
 pub mod policy;
+pub mod released_text;
 pub mod releases;
 pub mod restart_guard;
 pub mod scopes;

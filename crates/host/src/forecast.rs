@@ -3,14 +3,15 @@
 
 use std::collections::BTreeSet;
 
+use aegis_updates_core::advice::forecast::{ClientImpact, Forecast, SettingsForecast};
 use aegis_updates_core::data::reading::Reading;
-use aegis_updates_core::decision::forecast::{ClientImpact, Forecast, SettingsForecast};
 
+use crate::adapter::aegis::command_line::CommandLine;
 use crate::adapter::aegis::count::{Context, KnownItems, Server};
 use crate::helper::Job;
 use crate::helper::file_jobs::Location;
 use crate::installation::install::Install;
-use crate::process::launch::{Launch, argument};
+use crate::process::launch::Launch;
 use crate::process::{ProcessManager, proc};
 use crate::protection::catalog::Catalog;
 use crate::protection::peers::local_settings;
@@ -62,7 +63,7 @@ impl Forecaster<'_> {
         }
         let cannot_listen = may_fail && self.is_unavailable(Job::ProbeListener).await;
         forecast.misses_writes = cannot_listen
-            && argument(&launch.arguments, &["--peers"]).is_some_and(|it| !it.is_empty())
+            && !CommandLine::of(&launch).peers.is_empty()
             && adapter.accepts_replication().await == Some(true);
         let settings = local_settings(self.address, Some(&launch)).await.ok();
         forecast.clients =

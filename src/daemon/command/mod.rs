@@ -227,15 +227,18 @@ async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
         // Report only the first line of an error. The others quote the file, which can contain
         // secrets.
         let first_line = |error: String| error.lines().next().unwrap_or_default().to_owned();
-        load(&config_path, std::env::vars()).map_err(|error| first_line(error.to_string()))
+        load(&config_path, std::env::vars())
+            .map_err(|error| anyhow::anyhow!(first_line(error.to_string())))
     };
     let load_adapter: supervisor::AdapterLoader = {
         let load_config = load_config.clone();
-        Arc::new(move || host::adapter(&load_config()?).map_err(|error| error.to_string()))
+        Arc::new(move || {
+            host::adapter(&load_config()?).map_err(|error| anyhow::anyhow!("{error:#}"))
+        })
     };
     let load_settings: supervisor::SettingsLoader = Arc::new(move || {
         let settings = host::supervisor_settings(&load_config()?);
-        let settings = settings.map_err(|error| error.to_string())?;
+        let settings = settings.map_err(|error| anyhow::anyhow!("{error:#}"))?;
         Ok(supervisor::Settings {
             foreground,
             ..settings

@@ -49,7 +49,7 @@ fn check_input(sample: &EntrySample, bytes: &[u8]) -> Result<Verdict, String> {
         return Ok(Verdict::Undecodable);
     };
     let encoded = encode_submission(&submission).map_err(|error| error.to_string())?;
-    if decode_submission(&encoded).as_ref() != Ok(&submission) {
+    if decode_submission(&encoded).ok().as_ref() != Some(&submission) {
         return Err("the entry changed in a round trip".to_owned());
     }
     let mut state = sample.state.clone();

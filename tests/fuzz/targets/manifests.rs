@@ -61,7 +61,7 @@ fn check_input(bytes: &[u8], builders: &Builders) -> Result<Verdict, String> {
         return Ok(Verdict::Undecodable);
     };
     let encoded = serde_json::to_value(&manifest).map_err(|error| error.to_string())?;
-    if Manifest::read(encoded).as_ref() != Ok(&manifest) {
+    if Manifest::read(encoded).ok().as_ref() != Some(&manifest) {
         return Err(format!("{manifest:?} changed in a round trip"));
     }
     let certificates = &manifest.certificates;

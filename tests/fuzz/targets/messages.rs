@@ -112,7 +112,9 @@ fn check_input(bytes: &[u8], reencode: &RoundTripByKind) -> Result<Verdict, Stri
 }
 
 fn round_trip<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<Vec<u8>, String> {
-    encode(&decode::<T>(body)?)
+    decode::<T>(body)
+        .and_then(|message| encode(&message))
+        .map_err(|error| error.to_string())
 }
 
 /// Builds the seeds for `peer_bodies`. Each number passed to `tag_message` is the index of the

@@ -21,9 +21,9 @@ mod operator_controls;
 mod permits;
 
 use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::advice::wait_reasons::gates;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{Generation, MemberId, NodeName, PlanId};
-use aegis_updates_core::decision::wait_reasons::gates;
 use aegis_updates_core::fleet::intent::{Evidence, Goal, GrantInfo, Intent, PermitKind};
 use aegis_updates_core::fleet::node::Slot;
 use aegis_updates_core::fleet::observation::Database;

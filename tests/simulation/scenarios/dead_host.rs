@@ -1,9 +1,9 @@
 //! Tests `node mark-down`: a host loses power during a roll, the operator marks it down and rolls
 //! back, and the host returns later.
 
+use aegis_updates_core::advice::attention::explain;
+use aegis_updates_core::advice::wait_reasons::{Wait, WaitKind};
 use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
-use aegis_updates_core::decision::attention::explain;
-use aegis_updates_core::decision::wait_reasons::{Wait, WaitKind};
 use aegis_updates_core::plans::progress::{self, Step};
 use aegis_updates_core::state_machine::commands::MarkNodeDown;
 use aegis_updates_testbed::simulation::config::{WorldConfig, fixed_config};

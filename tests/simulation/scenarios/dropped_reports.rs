@@ -36,6 +36,7 @@ fn result_without_progress_reports_is_accepted() {
         sequence: node.sequence + 70,
         database,
         report,
+        outlook: None,
     };
     let member = node.member;
     assert_eq!(

@@ -121,6 +121,7 @@ fn failed_rollback_ends_plan_despite_a_returned_grant() {
             },
             used_restart_permit: true,
         },
+        outlook: None,
     });
     assert_eq!(apply_as(&mut state, node.member, returned), Ok(()));
     assert!(

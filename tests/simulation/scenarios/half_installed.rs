@@ -52,6 +52,7 @@ fn node_with_new_binary_installed_is_not_rolled_back() {
             outcome: failure,
             used_restart_permit: true,
         },
+        outlook: None,
     });
     assert_eq!(apply_as(&mut state, node.member, failed), Ok(()));
     assert!(

@@ -48,6 +48,7 @@ fn roll_back_in_isolation(on_node_failure: OnNodeFailure) -> (State, progress::S
         report: Report::Noticed(Notice::ActedIsolated {
             detail: "without quorum this host restored the rollback target".to_owned(),
         }),
+        outlook: None,
     };
     let result = apply_as(&mut state, node.member, Command::Observe(restored));
     assert_eq!(result, Ok(()));

@@ -74,6 +74,7 @@ fn recovered_node_waits_for_an_ordinary_slot() {
             outcome: IntentResult::Recovered,
             used_restart_permit: true,
         },
+        outlook: None,
     });
     assert_eq!(apply_as(&mut state, node.member, recovered_report), Ok(()));
     assert!(

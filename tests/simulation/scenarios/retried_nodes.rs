@@ -111,6 +111,7 @@ fn apply_report(state: &mut State, name: &NodeName, report: Report) -> Result<()
         sequence: node.sequence + 1,
         database,
         report,
+        outlook: None,
     };
     apply_as(state, node.member, Command::Observe(observation))
 }
@@ -236,6 +237,7 @@ fn rollback_includes_retried_node_that_is_down() {
             outcome: failure,
             used_restart_permit: true,
         },
+        outlook: None,
     };
     let failed = apply_as(&mut state, node.member, Command::Observe(failed));
     assert_eq!(failed, Ok(()));

@@ -32,6 +32,7 @@ fn rollback_includes_node_whose_database_is_down() {
             sequence: node.sequence + 1,
             database,
             report: Report::Noticed(Notice::Changed),
+            outlook: None,
         });
         assert_eq!(apply_as(&mut state, node.member, down_report), Ok(()));
         let rollback = Command::RollBackPlan(RollBackPlan {

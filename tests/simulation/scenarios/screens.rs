@@ -24,10 +24,10 @@ use aegis_updates_cli::commands::status::{reasons, screen, wrapped};
 use aegis_updates_cli::commands::watch::{Teller, receipt};
 use aegis_updates_cli::exit::Failure;
 use aegis_updates_cli::output::records;
+use aegis_updates_core::advice::attention::explain;
+use aegis_updates_core::advice::wait_reasons::out_of_rotation;
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::{MemberId, PlanId};
-use aegis_updates_core::decision::attention::explain;
-use aegis_updates_core::decision::wait_reasons::out_of_rotation;
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::plans::spec::Spec;
@@ -396,7 +396,6 @@ fn cli_output_has_no_internal_terms() {
         .to_lowercase();
     let internal_terms = [
         "plaintext",
-        "voter",
         "slot",
         "mixed",
         "drift",

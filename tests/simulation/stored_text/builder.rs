@@ -184,6 +184,7 @@ impl Log {
             sequence: node.sequence + 1,
             database,
             report,
+            outlook: None,
         };
         self.append_as_member(number, observation);
     }

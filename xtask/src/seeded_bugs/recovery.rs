@@ -36,9 +36,13 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R3: a trial is compared with an earlier count of the live database.
     patch(
         "live-count-compared",
-        "crates/core/src/data/evidence.rs",
-        "if suspected.is_empty() &&",
-        "if PLANTED { return Ok(suspected); } else if suspected.is_empty() &&",
+        "crates/core/src/data/evidence/unreadable.rs",
+        "let (case, also_torn) =",
+        "if PLANTED && let Some(live) = facts.counted() {
+        let unreadable = suspected_losses(facts, live, target);
+        return Ok(Shortfall { unreadable, unsaved: Vec::new(), torn: torn.clone() });
+    }
+    let (case, also_torn) =",
     ),
     // R4: a drain is taken for proof that no client has written.
     patch(
@@ -50,7 +54,7 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R5: a binary starts on files that were not saved.
     patch(
         "files-not-saved",
-        "crates/core/src/data/procedure/start.rs",
+        "crates/core/src/data/procedure/save.rs",
         "|| task.is_irreversible",
         "|| task.is_irreversible || PLANTED",
     ),
@@ -93,7 +97,7 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R8: missing data is reported without a remedy.
     patch(
         "missing-data-lacks-advice",
-        "crates/core/src/decision/data_advice.rs",
+        "crates/core/src/advice/data_advice.rs",
         "wait.help.extend(accept_loss(state, view, name));",
         "wait.help.extend(accept_loss(state, view, name)); wait.help.retain(|_| !PLANTED);",
     ),
@@ -142,7 +146,7 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R13: equal listings justify a restore although a file yields nothing.
     patch(
         "unread-file-replaced",
-        "crates/core/src/data/evidence.rs",
+        "crates/core/src/data/evidence/restore_cost.rs",
         "&& !has_unread_file",
         "&& (PLANTED || !has_unread_file)",
     ),
@@ -150,8 +154,8 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     patch(
         "collapse-passes-rehearsal",
         "crates/core/src/data/other_files/evidence.rs",
-        "(!lost.is_empty()).then(",
-        "(!lost.is_empty() && !PLANTED).then(",
+        "(!lost.is_empty()).then_some(",
+        "(!lost.is_empty() && !PLANTED).then_some(",
     ),
     // R13: a node serves although its live start has emptied such a file.
     patch(

@@ -14,10 +14,10 @@ mod plan_progress;
 mod updates;
 mod verdict;
 
+use aegis_updates_core::advice::wait_reasons;
+use aegis_updates_core::advice::wait_reasons::Wait;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::decision::wait_reasons;
-use aegis_updates_core::decision::wait_reasons::Wait;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -1,6 +1,6 @@
 //! Describes what each node is doing.
 
-use aegis_updates_core::decision::wait_reasons;
+use aegis_updates_core::advice::wait_reasons;
 use aegis_updates_core::plans::progress;
 use aegis_updates_core::state_machine::restart::version_of;
 use aegis_updates_core::state_machine::state::State;

@@ -1,8 +1,8 @@
 //! Describes the newest update, and what its rollback would do.
 
+use aegis_updates_core::advice::wait_reasons;
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::decision::wait_reasons;
 use aegis_updates_core::journal::record::actor_name;
 use aegis_updates_core::plans::plan::{Plan, Scope, Status};
 use aegis_updates_core::state_machine::commands::plan::roll_back_plan::{

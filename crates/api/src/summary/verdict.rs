@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use aegis_updates_core::advice::wait_reasons::{Wait, WaitKind};
+use aegis_updates_core::advice::{handover, wait_reasons};
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::limits::STUCK_AFTER;
-use aegis_updates_core::decision::wait_reasons::{Wait, WaitKind};
-use aegis_updates_core::decision::{handover, wait_reasons};
 use aegis_updates_core::journal::messages::detail_suffix;
 use aegis_updates_core::plans::plan::{Plan, Status};
 use aegis_updates_core::plans::spec::Kind;

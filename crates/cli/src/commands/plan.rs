@@ -12,7 +12,7 @@ use aegis_updates_api::plan::{Direction, NodeStatus, Plan, PlanNode, PlanStatus}
 use aegis_updates_api::plans::{Execute, PlanRef, PlanResponse, PlanWriteResponse, Plans, Resume};
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::journal::messages::explain_code;
+use aegis_updates_core::released_text::explain_code;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 

@@ -13,11 +13,11 @@ use aegis_updates_api::plans::{
     CreatePlan, Execute, PlanRef, PlanResponse, PlanWriteResponse, Preview, Restorable, RollBack,
 };
 use aegis_updates_api::summary::{NewestUpdate, NodeState, Summary, Verdict};
+use aegis_updates_core::advice::wait_reasons::{Wait, WaitKind};
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::quorum_math::majority;
 use aegis_updates_core::base::text::format_names;
-use aegis_updates_core::decision::wait_reasons::{Wait, WaitKind};
 use aegis_updates_core::plans::spec::Kind;
 use aegis_updates_core::released_text;
 use clap::Args;

@@ -14,7 +14,7 @@ use aegis_updates_core::plans::version;
 use aegis_updates_core::releases::platform;
 use aegis_updates_host::binary::archive;
 use aegis_updates_host::binary::fetch::source::RELEASE_MAX;
-use aegis_updates_host::binary::verify::digest_of;
+use aegis_updates_host::storage::digests::digest_of;
 use aegis_updates_host::storage::files::run_blocking;
 use aegis_updates_host::trust::offline;
 use tempfile::TempDir;

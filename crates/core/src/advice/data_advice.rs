@@ -22,6 +22,7 @@ use crate::plans::plan::{Direction, Plan, Status};
 use crate::plans::progress;
 use crate::plans::spec::{Binary, Kind};
 use crate::plans::strategy::Strategy;
+use crate::released_text;
 use crate::state_machine::commands::plan::roll_back_plan::targets;
 use crate::state_machine::plan_start::{check_no_conflict, check_ready_to_start};
 use crate::state_machine::refusal::Refusal;
@@ -29,8 +30,6 @@ use crate::state_machine::state::State;
 
 /// The code of the wait for a node that is out of rotation because it lacks data.
 const DATA_MISSING: &str = "data_missing";
-/// The setting that a host's refusal names if it cannot log in to its database.
-const LOGIN_SETTING: &str = "`database.credentials_file`";
 
 /// Puts the waits for missing and lost data before all others. No plan or other wait hides them.
 pub(super) fn add_waits(state: &State, view: &ClusterView, waits: &mut Vec<Wait>) {
@@ -244,9 +243,12 @@ pub(crate) fn add_rollback_flags(view: &ClusterView, waits: &mut [Wait]) {
         flags += " --skip-rehearsal";
         cost += ", without a rehearsal";
     }
-    // Without a login, a host cannot export the secrets. Only its refusal's text has that cause.
-    let needs_login = models().any(|model| model == "vault")
-        && waits.iter().any(|wait| wait.detail.contains(LOGIN_SETTING));
+    let names_login = |wait: &Wait| released_text::needs_login(&wait.detail);
+    let needs_login = statuses.iter().any(|(_, data)| {
+        let reported = data.rollback_needs_login;
+        data.rollback_loses.contains("vault")
+            && reported.unwrap_or_else(|| waits.iter().any(names_login))
+    });
     let loses_data = models().next().is_some();
     if loses_data {
         let nodes = statuses
@@ -277,7 +279,9 @@ pub(crate) fn add_rollback_flags(view: &ClusterView, waits: &mut [Wait]) {
             if is_plain_rollback(&help) {
                 if needs_login {
                     wait.help.push(Help {
-                        when: format!("to roll back once {LOGIN_SETTING} has a working login"),
+                        when: format!(
+                            "to roll back once `database.credentials_file` has a working login"
+                        ),
                         command: help.command.clone(),
                     });
                 }

@@ -10,9 +10,6 @@ use crate::state_machine::state::State;
 /// The code of the wait for a hand-back that is in progress.
 pub const HAND_BACK_CODE: &str = "database_hand_back";
 
-/// Identifies the `announcement` among the warnings of a preview.
-pub const ANNOUNCEMENT_MARKER: &str = " is the database's primary: ";
-
 /// Returns the warning for a plan that disrupts `name`, if that node would have to hand over.
 pub fn announcement(
     state: &State,
@@ -35,7 +32,7 @@ pub fn announcement(
     } else {
         "writes move to a replica when it is drained, and this plan does not move them back; clients that know only its address can then no longer write"
     };
-    Some(format!("{name}{ANNOUNCEMENT_MARKER}{consequence}"))
+    Some(format!("{name} is the database's primary: {consequence}"))
 }
 
 pub(super) fn hand_back_wait(name: &NodeName) -> Wait {

@@ -10,10 +10,10 @@ use crate::base::limits::HEALTH_AGE_MAX;
 use crate::base::quorum_math::majority;
 use crate::fleet::node::Node;
 use crate::fleet::view::ClusterView;
-use crate::journal::messages::explain_code;
 use crate::plans::gates::Gate;
 use crate::plans::plan::{Direction, Plan, Status as PlanStatus};
 use crate::plans::progress::Status;
+use crate::released_text::explain_code;
 use crate::state_machine::state::State;
 use crate::state_machine::statements;
 

@@ -7,6 +7,7 @@ pub mod text;
 
 pub mod address;
 pub mod base64;
+pub mod copy_id;
 pub mod digest;
 pub mod duration;
 pub mod failure;

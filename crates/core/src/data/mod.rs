@@ -41,5 +41,4 @@ pub mod unknown;
 mod unsaved;
 mod verification;
 
-/// A pseudo data model for the files that no model claims.
-pub const OTHER_FILES: &str = "other-files";
+pub use crate::plans::data_policy::OTHER_FILES;

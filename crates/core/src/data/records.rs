@@ -281,6 +281,11 @@ impl Records {
                 }
                 _ => BTreeSet::new(),
             },
+            rollback_needs_login: match &self.refused_rollback {
+                Some(Hold::WouldLose { login, .. }) => Some(login.is_some()),
+                Some(Hold::WouldMissWrites { .. }) => Some(false),
+                _ => None,
+            },
             rollback_needs_skip_rehearsal: matches!(
                 &self.refused_rollback,
                 Some(Hold::NotRehearsed(why)) if !why.may_pass()

@@ -19,6 +19,9 @@ pub struct DataStatus {
     pub rollback_loses: BTreeSet<String>,
     /// The host refused its last rollback because it cannot rehearse it.
     pub rollback_needs_skip_rehearsal: bool,
+    /// Whether the host refused its last rollback because it cannot log in to export the secrets.
+    /// Null if `rollback_loses` is empty, or the host runs an older version.
+    pub rollback_needs_login: Option<bool>,
     /// The losses of replicated writes that the host has found, and the cluster has not recorded yet.
     pub pending_losses: Vec<LostData>,
 }

@@ -13,6 +13,7 @@ use crate::fleet::observation::Database;
 use crate::plans::progress::Step;
 use crate::plans::spec::Kind;
 use crate::plans::window::Window;
+use crate::released_text::{explain_code, without_rollback_notice};
 use crate::scopes::RollbackPreference;
 
 /// Describes the phase of a CA rotation. `None` means that it is complete.
@@ -46,18 +47,6 @@ pub fn detail_suffix(detail: &Option<String>) -> String {
         .as_ref()
         .map(|detail| format!(": {}", without_rollback_notice(&explain_code(detail))));
     detail.unwrap_or_default()
-}
-
-/// Returns the sentence for a plan's detail that is stored as a code, and any other detail as it is.
-pub fn explain_code(detail: &str) -> String {
-    if detail == crate::plans::data_policy::REVIEW_PAUSE {
-        return "the rehearsal found that a rollback would lose data".to_owned();
-    }
-    let node = detail.strip_prefix("data_lost (");
-    match node.and_then(|rest| rest.strip_suffix(')')) {
-        Some(node) => format!("a loss of data was reported on {node}"),
-        None => detail.to_owned(),
-    }
 }
 
 pub(crate) fn describe_scope(
@@ -176,15 +165,4 @@ pub fn names(nodes: &[NodeName]) -> String {
         ..=3 => names.join(" and "),
         _ => format_names(&names),
     }
-}
-
-/// Removes the announcement in `StoredText::rollback_notice` from a message, for display after the
-/// notice period has ended.
-pub(crate) fn without_rollback_notice(message: &str) -> String {
-    message
-        .replace("; everything is taken back unless it is paused", "")
-        .replace(
-            "; all nodes will be rolled back unless the plan is paused",
-            "",
-        )
 }

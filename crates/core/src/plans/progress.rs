@@ -199,6 +199,9 @@ pub struct Progress {
     /// What the data checks found on this node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub data_notes: Vec<String>,
+    /// What those notes or the host's failure imply. Needs cluster version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outlook: Option<crate::fleet::observation::Outlook>,
     /// The host's latest judgement of clients' statements on the release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub statements: Option<crate::statements::Judgement>,
@@ -449,6 +452,7 @@ impl Progress {
             has_served: false,
             backup: None,
             data_notes: Vec::new(),
+            outlook: None,
             statements: None,
             paused_for_statements: false,
         }

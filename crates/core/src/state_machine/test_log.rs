@@ -179,6 +179,7 @@ impl TestCluster {
             sequence: node.sequence + 1,
             database: node.database.clone(),
             report,
+            outlook: None,
         };
         self.apply_as_member(number, Command::Observe(observation))
     }

@@ -31,9 +31,10 @@ use serde_json::{Value, json};
 
 use super::other_files::Scope;
 use crate::adapter::Adapter;
+use crate::adapter::aegis::command_line::CommandLine;
 use crate::copies::room::wait_for_room;
 use crate::copies::{DataDir, OwnFiles, Store};
-use crate::process::launch::{Launch, argument};
+use crate::process::launch::Launch;
 use crate::storage::files;
 use crate::system::session::Owner;
 
@@ -97,10 +98,7 @@ impl Location {
         // Another database may give these flags a different meaning.
         let from_arguments = launch
             .filter(|_| matches!(adapter, Adapter::Aegis(_)))
-            .and_then(|launch| {
-                let directory = argument(&launch.arguments, &["--data-dir", "-d"])?;
-                Some(launch.working_dir.join(directory))
-            });
+            .and_then(|launch| Some(launch.working_dir.join(CommandLine::of(launch).data_dir?)));
         Some(Self {
             path: from_arguments.or(configured.cloned())?,
             owner: launch.and_then(|launch| launch.owner.clone()),

@@ -54,13 +54,13 @@ pub use self::carry::remaining_export;
 use self::launcher::Helper;
 use self::session::Session;
 use crate::adapter::Adapter;
-use crate::agent::cluster_link::ClusterLink;
 use crate::availability::readiness::ReadinessSwitch;
-use crate::binary::DigestCache;
+use crate::cluster_link::ClusterLink;
 pub use crate::helper::listener::fence_marker;
 use crate::installation::install::Install;
 use crate::process::ProcessManager;
 use crate::process::launch::Launch;
+use crate::storage::digests::DigestCache;
 use crate::system::wall_clock::unix_ms;
 
 /// Reads how the built-in supervisor would start the database now. Returns `None` under any other

@@ -16,8 +16,9 @@ use super::Protector;
 use super::replay::POLL_INTERVAL;
 use super::session::Session;
 use super::sources::{is_local, resolve};
+use crate::adapter::aegis::command_line::CommandLine;
 use crate::helper::listener::Settings;
-use crate::process::launch::{Launch, argument};
+use crate::process::launch::Launch;
 use crate::process::tcp::{self, StateFlags};
 use crate::process::{is_computing, proc};
 use crate::storage::files::run_blocking;
@@ -133,10 +134,8 @@ pub(crate) async fn local_settings(
     launch: Option<&Launch>,
 ) -> Result<Settings, Unknown> {
     let database = resolve_one(address).await?;
-    // Aegis ignores a host name, and an IPv6 address without brackets.
-    let host = launch.and_then(|launch| argument(&launch.arguments, &["--host", "-H"]));
-    let bind = host.and_then(|host| format!("{host}:0").parse().ok());
-    let bind = bind.unwrap_or(database).ip().to_canonical();
+    let bind = launch.and_then(|launch| CommandLine::of(launch).host);
+    let bind = bind.unwrap_or(database.ip()).to_canonical();
     // The daemon's own requests are recognized by their source address on the loopback interface.
     let refuses_clients = (bind.is_ipv4() == database.is_ipv4() || bind == Ipv6Addr::UNSPECIFIED)
         && database.ip() == database.ip().to_canonical()
@@ -153,13 +152,7 @@ pub(crate) async fn local_settings(
 
 /// Returns each `host:port` in the `--peers` argument.
 pub(super) fn peer_arguments(launch: Option<&Launch>) -> Vec<String> {
-    let peers = launch.and_then(|launch| argument(&launch.arguments, &["--peers"]));
-    let peers = peers.unwrap_or_default();
-    let peers = peers
-        .split(',')
-        .map(str::trim)
-        .filter(|peer| !peer.is_empty());
-    peers.map(str::to_owned).collect()
+    launch.map_or_else(Vec::new, |it| CommandLine::of(it).peers)
 }
 
 /// Whether the process is connecting to a server, or waiting for the first response of one.

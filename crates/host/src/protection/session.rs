@@ -29,12 +29,12 @@ use tokio::sync::MutexGuard;
 
 use super::Protector;
 use super::state::State;
-use crate::binary::install::start_lock;
 use crate::copies::Store;
 use crate::helper::Job;
 use crate::helper::file_jobs::{FileJob, Location};
 use crate::helper::other_files::Scope;
 use crate::helper::sandbox::Confinement;
+use crate::installation::start_lock;
 use crate::process::launch::Launch;
 use crate::process::{ProcessIdentity, RunningProcess};
 use crate::storage::files::{io_failure, run_blocking};

@@ -252,6 +252,12 @@ pub(crate) fn describe(error: Error) -> String {
     format!("{error}: {}", error.source)
 }
 
+impl From<Error> for Unknown {
+    fn from(error: Error) -> Self {
+        io_failure(error)
+    }
+}
+
 /// Converts a file error, so that a full disk can be told from other causes.
 pub(crate) fn io_failure(error: Error) -> Unknown {
     match (error.is_disk_full(), describe(error)) {

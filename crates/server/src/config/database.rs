@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::duration::Millis;
+use aegis_updates_host::adapter::aegis::command_line::CommandLine;
 pub use aegis_updates_host::adapter::http::{
     Capacity, Condition, Counter, Endpoint, Listing, MemberPointers, MinFollowers, RestartGuard,
     Settings as Http,
@@ -159,7 +160,7 @@ impl Database {
 
     /// Returns the database's data directory, if `data_dir` or `arguments` specifies one.
     pub fn data(&self) -> Option<PathBuf> {
-        let from_arguments = || argument(&self.arguments, &["--data-dir", "-d"]).map(PathBuf::from);
+        let from_arguments = || CommandLine::parse(&self.arguments).data_dir;
         let directory = self.data_dir.clone().or_else(from_arguments)?;
         Some(self.works_in().join(directory))
     }

@@ -4,8 +4,8 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use aegis_updates_api::summary::{Summary, Verdict};
+use aegis_updates_core::advice::wait_reasons::{Wait, WaitKind};
 use aegis_updates_core::base::duration::format_duration;
-use aegis_updates_core::decision::wait_reasons::{Wait, WaitKind};
 use aegis_updates_raft::pki::{self, Credentials};
 
 const WARNING_PERIOD_MS: u64 = 30 * 86_400_000;

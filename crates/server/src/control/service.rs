@@ -13,10 +13,10 @@ use aegis_updates_api::member::{
     Consistency, HostView, Identity, Order, Preview, RaftStatus, StateRead,
 };
 use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::advice::wait_reasons::Wait;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName, SnapshotId};
 use aegis_updates_core::data::copy::{CopyId, CopyInfo};
-use aegis_updates_core::decision::wait_reasons::Wait;
 use aegis_updates_core::journal::record::Record;
 use aegis_updates_core::plans::spec::Spec;
 use aegis_updates_core::releases::repository::Repository;
@@ -24,9 +24,9 @@ use aegis_updates_core::state_machine::commands::Command;
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::{Reply, State};
 use aegis_updates_core::state_machine::submission::RequestKey;
-use aegis_updates_host::binary::fetch::peer_fetch::Piece;
 use aegis_updates_host::binary::fetch::upload::Upload;
 use aegis_updates_host::binary::inspect::InspectRequest;
+use aegis_updates_host::cluster_link::Piece;
 use aegis_updates_host::trust;
 use aegis_updates_host::trust::VerifiedRepository;
 use aegis_updates_raft::member;

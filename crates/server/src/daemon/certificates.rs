@@ -1,7 +1,7 @@
 //! Handles the expiry of the certificate files: the renewal at startup, and the `doctor` check.
 
+use aegis_updates_core::advice::wait_reasons::WaitKind;
 use aegis_updates_core::base::address::host_of;
-use aegis_updates_core::decision::wait_reasons::WaitKind;
 use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
 
 use super::bootstrap::wall_now;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use aegis_updates_host::adapter::Adapter;
 use aegis_updates_host::adapter::aegis::Credentials;
-use aegis_updates_host::agent::cluster_link::ClusterLink;
 use aegis_updates_host::availability::readiness::ReadinessSwitch;
+use aegis_updates_host::cluster_link::ClusterLink;
 use aegis_updates_host::helper::{self, Job};
 use aegis_updates_host::process::ProcessManager;
 use aegis_updates_host::protection::Protector;

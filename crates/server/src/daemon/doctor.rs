@@ -16,10 +16,10 @@ use aegis_updates_api::member::Consistency;
 use aegis_updates_api::nodes::{Node, Nodes};
 use aegis_updates_api::releases::Releases;
 use aegis_updates_api::summary::Summary;
+use aegis_updates_core::advice::wait_reasons::{Wait, WaitKind};
 use aegis_updates_core::base::address::host_and_port;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::limits::RECONNECT_GRACE;
-use aegis_updates_core::decision::wait_reasons::{Wait, WaitKind};
 use aegis_updates_core::plans::origins::unrestricted_warning;
 use aegis_updates_host::adapter;
 use aegis_updates_host::availability::checks::CheckFailure;
@@ -94,7 +94,7 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
         Ok(adapter::Adapter::Http(http)) => {
             report("database", check_probes(http, None).await);
             if let Err(problem) = http.check_supported().await {
-                report("database set-up", Some(problem));
+                report("database set-up", Some(format!("{problem:#}")));
             }
             if http.probes_peers() {
                 for peer in other_nodes(config).await.unwrap_or_default() {

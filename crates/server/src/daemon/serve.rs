@@ -15,10 +15,10 @@ use aegis_updates_core::state_machine::commands::{
 };
 use aegis_updates_core::state_machine::state;
 use aegis_updates_host::adapter::Adapter;
-use aegis_updates_host::agent::cluster_link::ClusterLink;
 use aegis_updates_host::agent::ledger_file;
 use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
 use aegis_updates_host::binary::inspect::Inspector;
+use aegis_updates_host::cluster_link::ClusterLink;
 use aegis_updates_host::executor;
 use aegis_updates_host::protection::catalog::Catalog;
 use aegis_updates_host::protection::preview::DataPreview;

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use aegis_updates_core::host_machine::{Host, Ledger};
 use aegis_updates_host::adapter::Adapter;
-use aegis_updates_host::agent::cluster_link::ClusterLink;
 use aegis_updates_host::agent::driver::Driver;
 use aegis_updates_host::agent::ledger_file::LedgerFile;
 use aegis_updates_host::availability::readiness::ReadinessSwitch;
+use aegis_updates_host::cluster_link::ClusterLink;
 use aegis_updates_host::executor::{Executor, HookRunner};
 use aegis_updates_host::process;
 use aegis_updates_host::process::lock::ExecutorLock;
@@ -88,7 +88,7 @@ impl Worker<'_> {
             let config = load(&path, std::env::vars()).map_err(|error| {
                 // Report only the first line. The others quote the file, which can contain secrets.
                 let first_line = error.to_string().lines().next().map(str::to_owned);
-                first_line.unwrap_or_default()
+                anyhow::anyhow!(first_line.unwrap_or_default())
             })?;
             Ok((config.checks, config.hooks))
         };

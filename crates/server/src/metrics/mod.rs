@@ -14,8 +14,8 @@ use std::sync::atomic::AtomicU64;
 
 use aegis_updates_api::member::{HostView, RaftStatus};
 use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::advice::wait_reasons::{Wait, WaitKind};
 use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::decision::wait_reasons::{Wait, WaitKind};
 use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::plans::plan::Plan;
 use aegis_updates_core::plans::progress::{Status, Step};

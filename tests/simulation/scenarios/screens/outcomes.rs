@@ -2,11 +2,11 @@
 
 use aegis_updates_api::plan::NodeStatus;
 use aegis_updates_api::preview::deduct_skipped_waits;
+use aegis_updates_core::advice::attention::pending_plan_wait;
+use aegis_updates_core::advice::wait_reasons::database_down;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::version::Cluster;
 use aegis_updates_core::data::status::{LossCause, LostData};
-use aegis_updates_core::decision::attention::pending_plan_wait;
-use aegis_updates_core::decision::wait_reasons::database_down;
 use aegis_updates_core::plans::balancer_waits::BalancerWait;
 use aegis_updates_core::plans::data_policy::REVIEW_PAUSE;
 use aegis_updates_core::releases::quarantine::Cause;

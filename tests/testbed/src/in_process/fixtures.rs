@@ -205,6 +205,7 @@ impl Rig {
             sequence: node.sequence + 1,
             database,
             report,
+            outlook: None,
         }
     }
 

@@ -19,8 +19,8 @@ use aegis_updates_core::state_machine::persistence::digest_of_effects;
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::{Reply, State};
 use aegis_updates_core::state_machine::submission::Submission;
-use aegis_updates_host::binary::fetch::peer_fetch::Piece;
 use aegis_updates_host::binary::inspect::InspectRequest;
+use aegis_updates_host::cluster_link::Piece;
 use aegis_updates_host::trust;
 use aegis_updates_host::trust::VerifiedRepository;
 use aegis_updates_raft::application::{Node as RaftNode, Payload};
@@ -294,14 +294,14 @@ pub fn wall_now() -> SystemTime {
 struct StubHost;
 
 impl LocalHost for StubHost {
-    fn copies(&self) -> BoxFuture<'_, Result<Vec<CopyInfo>, String>> {
+    fn copies(&self) -> BoxFuture<'_, anyhow::Result<Vec<CopyInfo>>> {
         Box::pin(ready(Ok(vec![data_copy(2), data_copy(1)])))
     }
 
     /// Accepts only the first copy.
-    fn delete_copy(&self, copy: CopyId) -> BoxFuture<'_, Result<(), String>> {
+    fn delete_copy(&self, copy: CopyId) -> BoxFuture<'_, anyhow::Result<()>> {
         let result = (copy.number() == Some(1)).then_some(());
-        Box::pin(ready(result.ok_or_else(|| "it is in use".to_owned())))
+        Box::pin(ready(result.ok_or_else(|| anyhow::anyhow!("it is in use"))))
     }
 
     fn check_release(&self, _: HostCheckRequest, _: Vec<String>) -> BoxFuture<'_, HostCheck> {
@@ -313,7 +313,7 @@ impl LocalHost for StubHost {
         &self,
         request: InspectRequest,
         _: Vec<String>,
-    ) -> BoxFuture<'_, Result<Option<Digest>, String>> {
+    ) -> BoxFuture<'_, anyhow::Result<Option<Digest>>> {
         // An archive never finishes downloading.
         let is_binary = !aegis_updates_host::binary::archive::has_archive_extension(&request.url);
         Box::pin(ready(Ok(is_binary.then_some(request.digest))))

@@ -12,11 +12,11 @@ use aegis_updates_api::member::{
 use aegis_updates_core::access::principal::{Principal, Role};
 use aegis_updates_core::access::secret::Secret;
 use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::advice::wait_reasons::Wait;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::base::version::Cluster;
 use aegis_updates_core::data::copy::{CopyId, CopyInfo};
-use aegis_updates_core::decision::wait_reasons::Wait;
 use aegis_updates_core::journal::record::Record;
 use aegis_updates_core::plans::progress::Status;
 use aegis_updates_core::plans::spec::Spec;
@@ -361,15 +361,15 @@ impl HostService for InMemoryService {
         ready(BTreeMap::new()).boxed()
     }
 
-    fn database_log(&self, _: MemberId, _: usize) -> BoxFuture<'_, Result<Vec<String>, String>> {
+    fn database_log(&self, _: MemberId, _: usize) -> BoxFuture<'_, anyhow::Result<Vec<String>>> {
         ready(Ok(vec!["listening".to_owned()])).boxed()
     }
 
-    fn copies(&self, _: MemberId) -> BoxFuture<'_, Result<Vec<CopyInfo>, String>> {
+    fn copies(&self, _: MemberId) -> BoxFuture<'_, anyhow::Result<Vec<CopyInfo>>> {
         ready(Ok(vec![super::fixtures::data_copy(1)])).boxed()
     }
 
-    fn delete_copy(&self, _: MemberId, _: CopyId) -> BoxFuture<'_, Result<(), String>> {
+    fn delete_copy(&self, _: MemberId, _: CopyId) -> BoxFuture<'_, anyhow::Result<()>> {
         ready(Ok(())).boxed()
     }
 
@@ -380,9 +380,9 @@ impl HostService for InMemoryService {
 
 impl ArtifactService for InMemoryService {
     /// Returns a digest derived from the URL, or an error if the URL contains `unsigned`.
-    fn published_digest(&self, url: String) -> BoxFuture<'_, Result<Digest, String>> {
+    fn published_digest(&self, url: String) -> BoxFuture<'_, anyhow::Result<Digest>> {
         let published = if url.contains("unsigned") {
-            Err(format!("no digest of {url}"))
+            Err(anyhow::anyhow!("no digest of {url}"))
         } else {
             Ok(Digest::of(url.as_bytes()))
         };
@@ -392,7 +392,7 @@ impl ArtifactService for InMemoryService {
     fn binary_digest_in_archive(
         &self,
         request: InspectRequest,
-    ) -> BoxFuture<'_, Result<Option<Digest>, String>> {
+    ) -> BoxFuture<'_, anyhow::Result<Option<Digest>>> {
         ready(Ok(Some(request.digest))).boxed()
     }
 
@@ -401,11 +401,11 @@ impl ArtifactService for InMemoryService {
         &self,
         sha256: Digest,
         upload: Upload,
-    ) -> BoxFuture<'_, Result<Digest, String>> {
+    ) -> BoxFuture<'_, anyhow::Result<Digest>> {
         let stored = async move {
-            let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
+            let directory = tempfile::tempdir()?;
             let stored = upload.store(directory.path(), &sha256).await;
-            stored.map(|_| sha256).map_err(|error| error.to_string())
+            stored.map(|_| sha256).map_err(anyhow::Error::from)
         };
         stored.boxed()
     }

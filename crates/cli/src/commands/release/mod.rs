@@ -17,6 +17,7 @@ use aegis_updates_core::journal::messages::describe_schedule;
 use aegis_updates_core::plans::version;
 use aegis_updates_core::releases::platform;
 use aegis_updates_host::trust::offline;
+use anyhow::{Context as _, bail};
 use clap::Subcommand;
 use semver::Version;
 use serde::Serialize;
@@ -266,13 +267,13 @@ fn trust_request(
     url: String,
     product: Option<String>,
     copy: Option<PathBuf>,
-) -> Result<TrustRepository, String> {
+) -> anyhow::Result<TrustRepository> {
     let text = aegis_updates_host::storage::files::read_text(&root);
-    let text = text.map_err(|error| format!("failed to read {}: {error}", root.display()))?;
+    let text = text.with_context(|| format!("failed to read {}", root.display()))?;
     let document: Value = serde_json::from_str(&text).unwrap_or_default();
     if document["signed"]["_type"] != "root" {
         let problem = "is not a repository root; use the repository's metadata/1.root.json";
-        return Err(format!("{} {problem}", root.display()));
+        bail!("{} {problem}", root.display());
     }
     let files = copy.map(|copy| offline::metadata(&copy)).transpose()?;
     Ok(TrustRepository {

@@ -5,7 +5,6 @@
 //! binary inside an archive. To roll a release is to install it with a rolling update.
 
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -22,6 +21,7 @@ use aegis_updates_host::binary::archive::SelectionError;
 use aegis_updates_host::binary::fetch::source::RELEASE_MAX;
 use aegis_updates_host::trust::editor::LocalRepository;
 use aegis_updates_host::trust::keys::digest;
+use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use semver::Version;
 use serde_json::Value;
@@ -106,30 +106,28 @@ pub struct AddArgs {
 }
 
 /// Parses an absolute time and returns it in the format that release manifests use.
-fn parse_absolute_time(text: &str) -> Result<String, String> {
+fn parse_absolute_time(text: &str) -> anyhow::Result<String> {
     match text.parse() {
         Ok(moment @ Moment::At(_)) => Ok(moment.to_string()),
-        _ => Err("expected a time in UTC, such as 2026-12-24T02:00".to_owned()),
+        _ => bail!("expected a time in UTC, such as 2026-12-24T02:00"),
     }
 }
 
 /// Checks that a file is an ELF binary or a supported archive. Everything in a repository is
 /// published, so this keeps a private key or a text file from being added by mistake.
-pub fn check_binary_or_archive(file: &Path) -> Result<(), String> {
-    let read_error = |error| format!("failed to read {}: {error}", file.display());
-    let opened = File::open(file).map_err(read_error)?;
-    if opened.metadata().map_err(read_error)?.len() > RELEASE_MAX {
+pub fn check_binary_or_archive(file: &Path) -> anyhow::Result<()> {
+    let context = || format!("failed to read {}", file.display());
+    let opened = File::open(file).with_context(context)?;
+    if opened.metadata().with_context(context)?.len() > RELEASE_MAX {
         let file = file.display();
-        return Err(format!(
-            "{file} exceeds the maximum release size of {RELEASE_MAX} bytes"
-        ));
+        bail!("{file} exceeds the maximum release size of {RELEASE_MAX} bytes");
     }
     let mut magic = [0; ELF_MAGIC.len()];
-    let bytes_read = opened.read_at(&mut magic, 0).map_err(read_error)?;
+    let bytes_read = opened.read_at(&mut magic, 0).with_context(context)?;
     if magic[..bytes_read] == ELF_MAGIC || archive::is_archive(&opened) {
         Ok(())
     } else {
-        Err(format!(
+        Err(anyhow!(
             "{} is neither an ELF binary nor a supported archive, so hosts cannot run it",
             file.display()
         ))
@@ -137,9 +135,9 @@ pub fn check_binary_or_archive(file: &Path) -> Result<(), String> {
 }
 
 /// Signs the release, adds it to the repository and returns the message to print.
-pub async fn add(args: AddArgs) -> Result<String, String> {
+pub async fn add(args: AddArgs) -> anyhow::Result<String> {
     check_binary_or_archive(&args.file)?;
-    let certificates: Result<_, String> = args
+    let certificates: anyhow::Result<_> = args
         .certificate
         .iter()
         .map(|path| certificate(path))
@@ -195,15 +193,15 @@ pub async fn add(args: AddArgs) -> Result<String, String> {
 
 /// Reads a build certificate: a DSSE (Dead Simple Signing Envelope) document, either bare or inside
 /// a Sigstore bundle as build services provide it.
-fn certificate(path: &Path) -> Result<Certificate, String> {
-    let read = || -> Result<Certificate, Box<dyn Error>> {
+fn certificate(path: &Path) -> anyhow::Result<Certificate> {
+    let read = || -> anyhow::Result<Certificate> {
         let document: Value =
             serde_json::from_str(&aegis_updates_host::storage::files::read_text(path)?)?;
         let envelope = document.get("dsseEnvelope").unwrap_or(&document);
         Ok(serde_json::from_value(envelope.clone())?)
     };
     let path = path.display();
-    let certificate = read().map_err(|why| format!("failed to read certificate {path}: {why}"))?;
+    let certificate = read().with_context(|| format!("failed to read certificate {path}"))?;
     if let Some(why) = certificate.unsupported_reason() {
         crate::note!("warning: hosts will ignore {path}: {why}");
     }
@@ -212,7 +210,7 @@ fn certificate(path: &Path) -> Result<Certificate, String> {
 
 /// Builds the release's provenance (source, commit and build inputs) if `--source` was given.
 /// `binary_digest` is set only if the file is an archive.
-fn provenance(args: &AddArgs, binary_digest: Option<Digest>) -> Result<Option<Provenance>, String> {
+fn provenance(args: &AddArgs, binary_digest: Option<Digest>) -> anyhow::Result<Option<Provenance>> {
     let Some((source, commit)) = args.source.clone().zip(args.commit.clone()) else {
         return Ok(None);
     };
@@ -220,9 +218,7 @@ fn provenance(args: &AddArgs, binary_digest: Option<Digest>) -> Result<Option<Pr
     for path in &args.input {
         let name = path.file_name().unwrap_or_default().display();
         if inputs.insert(name.to_string(), digest(path)?).is_some() {
-            return Err(format!(
-                "two `--input` files are named {name}; rename one of them"
-            ));
+            bail!("two `--input` files are named {name}; rename one of them");
         }
     }
     let binary_digest = binary_digest.map_or_else(|| digest(&args.file), Ok)?;
@@ -240,18 +236,18 @@ fn provenance(args: &AddArgs, binary_digest: Option<Digest>) -> Result<Option<Pr
 fn find_binary_in_archive(
     file: &Path,
     binary_name: &Path,
-) -> Result<Option<(PathBuf, Digest)>, String> {
-    let read_error = |why: String| format!("{}: {why}", file.display());
-    let opened = File::open(file).map_err(|error| read_error(error.to_string()))?;
+) -> anyhow::Result<Option<(PathBuf, Digest)>> {
+    let name = file.display();
+    let opened = File::open(file).with_context(|| name.to_string())?;
     if !archive::is_archive(&opened) {
         return Ok(None);
     }
     archive::select_binary(&opened, binary_name)
         .map(Some)
         .map_err(|why| match why {
-            SelectionError::Several { .. } => read_error(format!(
-                "{why}; select the database binary with `--program PATH`"
-            )),
-            _ => read_error(why.to_string()),
+            SelectionError::Several { .. } => {
+                anyhow!("{name}: {why}; select the database binary with `--program PATH`")
+            }
+            _ => anyhow!("{name}: {why}"),
         })
 }

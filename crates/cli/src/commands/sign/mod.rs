@@ -11,10 +11,10 @@ use std::path::PathBuf;
 pub use add::check_binary_or_archive;
 use aegis_updates_core::base::duration::{Millis, format_duration};
 use aegis_updates_core::plans::version;
-use aegis_updates_core::releases::certificate::Certificate;
 use aegis_updates_host::trust::editor::LocalRepository;
 use aegis_updates_host::trust::keys;
 use aegis_updates_host::trust::publish::publish;
+use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use semver::Version;
 
@@ -190,7 +190,7 @@ pub struct Signing {
 pub(crate) async fn run_publisher_command(
     verb: PublisherVerb,
     reason: Option<&str>,
-) -> Result<String, String> {
+) -> anyhow::Result<String> {
     match verb {
         PublisherVerb::Keygen { file } => {
             let public_key_path = keys::keygen(&file)?;
@@ -226,7 +226,7 @@ pub(crate) async fn run_publisher_command(
             signing,
         } => {
             let why =
-                reason.ok_or("`--reason` is required to revoke a release; operators see it")?;
+                reason.context("`--reason` is required to revoke a release; operators see it")?;
             let (repository, lifetime) =
                 (LocalRepository::new(directory), signing.lasts.as_duration());
             repository
@@ -303,17 +303,13 @@ pub(crate) async fn run_publisher_command(
     }
 }
 
-async fn certify(args: &Certify) -> Result<String, String> {
+async fn certify(args: &Certify) -> anyhow::Result<String> {
     let source = (args.source.as_str(), args.commit.as_str());
     let certified = keys::certify(&args.file, &args.builder, source, &args.key);
-    to_json(&certified.await?)
+    Ok(serde_json::to_string(&certified.await?)?)
 }
 
-async fn attest(args: &Attest) -> Result<String, String> {
+async fn attest(args: &Attest) -> anyhow::Result<String> {
     let attested = keys::attest(&args.file, &args.verifier, &args.evidence, &args.key);
-    to_json(&attested.await?)
-}
-
-fn to_json(certificate: &Certificate) -> Result<String, String> {
-    serde_json::to_string(certificate).map_err(|error| error.to_string())
+    Ok(serde_json::to_string(&attested.await?)?)
 }

@@ -19,10 +19,10 @@ use std::io::IsTerminal as _;
 use aegis_updates_api::plan::PlanStatus;
 use aegis_updates_api::plans::Explanation;
 use aegis_updates_api::summary::{NewestUpdate, Summary, Verdict};
+use aegis_updates_core::advice::wait_reasons::{Help, ROLLBACK_FAILED, Wait, WaitKind};
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::text::format_names;
-use aegis_updates_core::decision::wait_reasons::{Help, ROLLBACK_FAILED, Wait, WaitKind};
-use aegis_updates_core::journal::messages::explain_code;
+use aegis_updates_core::released_text::explain_code;
 
 pub(crate) use self::repeats::Repeats;
 pub(crate) use self::wrap::keep_first_log;

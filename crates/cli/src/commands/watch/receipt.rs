@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use aegis_updates_api::plan::{NodeStatus, Plan, PlanStatus};
 use aegis_updates_api::summary::{Summary, Verdict};
+use aegis_updates_core::advice::wait_reasons::ROLLBACK_FAILED;
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::decision::wait_reasons::ROLLBACK_FAILED;
-use aegis_updates_core::journal::messages::explain_code;
 use aegis_updates_core::plans::spec::{Binary, Kind};
+use aegis_updates_core::released_text::explain_code;
 
 use crate::commands::{drain, status};
 

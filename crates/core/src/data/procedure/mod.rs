@@ -29,6 +29,6 @@ pub use self::copies::{
     check_room, expire_by_age, expire_unusable, retire_whole_copies, whole_copy_of,
 };
 pub use self::prepare::{Prepared, protect, rehearse};
-pub use self::reboot::{REBOOT_EXPORT, REBOOT_WARNING, RebootNote, export_for_reboot};
+pub use self::reboot::{RebootNote, export_for_reboot};
 pub use self::start::{Purpose, abandon, before_start};
 pub use self::verify::{confirm_reported, verify};

@@ -183,6 +183,21 @@ fn hang_is_a_possible_loss_that_points_to_the_repair() {
 }
 
 #[test]
+fn reported_cause_outranks_the_text_of_a_refusal() {
+    let misleading = Unknown::LoginRefused.to_string();
+    for (needs_login, text, helps) in [(true, "any wording".to_owned(), 2), (false, misleading, 1)]
+    {
+        let mut fixture = cluster(1, Status::Failed);
+        refuse_rollback(&mut fixture, 1, "vault");
+        sample(&mut fixture, 1).remarks.data.rollback_needs_login = Some(needs_login);
+        let refusal = Wait::needs_operator("rollback_failed", &name(1), text);
+        let mut waits = [refusal.help("to roll back", format!("aegis-updates rollback {PLAN}"))];
+        add_rollback_flags(&fixture.view, &mut waits);
+        assert_eq!(waits[0].help.len(), helps);
+    }
+}
+
+#[test]
 fn rollback_refused_for_a_login_lists_the_plain_retry_first() {
     for why in [Unknown::LoginRefused, Unknown::LoginRequired] {
         let mut fixture = cluster(1, Status::Failed);

@@ -8,8 +8,9 @@
 //! are identified by number: node 2 is `n2`, and node 1 is the leader.
 
 use crate::base::failure::Class;
+use crate::base::version::Cluster;
 use crate::fleet::intent::{Goal, PermitKind};
-use crate::fleet::observation::{IntentResult, Report};
+use crate::fleet::observation::{IntentResult, Observation, Outlook, Report};
 use crate::plans::plan::Status;
 use crate::plans::progress::Step;
 use crate::plans::spec::{Kind, Spec};
@@ -39,6 +40,33 @@ fn drained() -> TestCluster {
     cluster.permit(2, PermitKind::Drain).unwrap();
     cluster.report(2, Report::Entered(Step::Drained)).unwrap();
     cluster
+}
+
+#[test]
+fn most_severe_outlook_is_recorded_from_version_5() {
+    let loss = Some(Outlook::RebootMayLoseData);
+    for (version, expected) in [(Cluster::FOURTH, None), (Cluster::FIFTH, loss)] {
+        let mut cluster = drained();
+        cluster.state.head.version = version;
+        for outlook in [loss, Some(Outlook::RebootKeepsData), None] {
+            let node = cluster.node(2);
+            let observation = Observation {
+                node: name(2),
+                generation: node.generation,
+                sequence: node.sequence + 1,
+                database: node.database.clone(),
+                report: Report::Data {
+                    notes: vec!["any wording".to_owned()],
+                    pause: false,
+                },
+                outlook,
+            };
+            cluster
+                .apply_as_member(2, Command::Observe(observation))
+                .unwrap();
+            assert_eq!(cluster.progress(2).outlook, expected);
+        }
+    }
 }
 
 #[test]

@@ -78,6 +78,7 @@ fn foreign_and_stale_reports_are_rejected() {
             sequence,
             database: node.database.clone(),
             report,
+            outlook: None,
         })
     };
     let changed = || Report::Noticed(Notice::Changed);
@@ -375,6 +376,7 @@ fn allowed_drift_that_is_reported_before_the_preflight_does_not_pause() {
             sequence: cluster.node(2).sequence + 1,
             database,
             report: Report::Noticed(Notice::ExternalChange { detail }),
+            outlook: None,
         };
         let observe = Command::Observe(observation);
         cluster.apply_as_member(2, observe).unwrap();

@@ -251,13 +251,17 @@ async fn debug_output_hides_password_and_tokens() {
 async fn login_and_requests_wait_after_a_rate_limit() {
     let stub = Stub::start("right").await;
     let aegis = stub.client("right");
-    let limit = || stub.behavior().interruptions.push((429, Value::Null));
-    for _ in ["login", "request"] {
-        limit();
-        aegis.vault_status().await.unwrap();
+    for kind in ["login", "request", "stream"] {
+        stub.behavior().interruptions.push((429, Value::Null));
+        let started = tokio::time::Instant::now();
+        if kind == "stream" {
+            aegis.stream("/listing", None).await.unwrap();
+        } else {
+            aegis.vault_status().await.unwrap();
+        }
+        let waited = started.elapsed();
+        assert!(waited >= Duration::from_millis(300), "{kind}: {waited:?}");
     }
-    limit();
-    aegis.stream("/listing", None).await.unwrap();
 }
 
 #[tokio::test]

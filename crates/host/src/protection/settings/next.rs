@@ -8,16 +8,15 @@ use serde::{Deserialize, Serialize};
 
 use super::ecosystem;
 use super::messages::{Note, Refusal};
+use crate::adapter::aegis::command_line::{CommandLine, DEFAULT_PORT};
 use crate::helper::Job;
 use crate::helper::file_jobs::Location;
 use crate::helper::new_directory::NewDirectory;
-use crate::process::launch::{Launch, argument};
+use crate::process::launch::Launch;
 use crate::process::pm2::ecosystem::Evaluation;
 use crate::process::pm2::{App, StoredApp};
 use crate::process::{Declared, Error, Hidden, ProcessManager, UnitStart};
 use crate::protection::launcher::Helper;
-
-const AEGIS_DEFAULT_PORT: &str = "9090";
 
 /// The next start, and how it differs from the current one.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -143,26 +142,20 @@ impl NextStart {
         is_aegis: bool,
         helper: &Helper,
     ) -> Result<(), Refusal> {
-        let (before, after) = (
-            &self.before.arguments,
-            &self.before.with(&self.edit).arguments,
-        );
-        // Another database may give the short flags a different meaning.
-        let value =
-            |arguments, flags: [&str; 2]| argument(arguments, &flags[..=usize::from(is_aegis)]);
-        let [from, to] = [before, after]
-            .map(|it| value(it, ["--port", "-p"]).or(is_aegis.then(|| AEGIS_DEFAULT_PORT.into())));
+        let [before, after] = [self.before.clone(), self.before.with(&self.edit)].map(|mut it| {
+            // Another database may give the short flags a different meaning.
+            it.arguments
+                .retain(|word| is_aegis || word.starts_with("--") || !word.starts_with('-'));
+            CommandLine::parse(&it.arguments)
+        });
+        let default_port = || is_aegis.then(|| DEFAULT_PORT.to_owned());
+        let [from, to] = [before.port, after.port].map(|it| it.or_else(default_port));
         if let Some((from, to)) = from.zip(to).filter(|(from, to)| from != to) {
             return Err(Refusal::Port { from, to });
         }
-        let directory = |arguments, launch: &Launch| {
-            Some(
-                launch
-                    .working_dir
-                    .join(value(arguments, ["--data-dir", "-d"])?),
-            )
-        };
-        match (directory(before, running), directory(after, &self.launch)) {
+        let from = before.data_dir.map(|it| running.working_dir.join(it));
+        let to = after.data_dir.map(|it| self.launch.working_dir.join(it));
+        match (from, to) {
             (Some(from), to) if !to.as_ref().is_some_and(|to| is_same_directory(&from, to)) => {
                 Err(Refusal::DataDir { from, to })
             }

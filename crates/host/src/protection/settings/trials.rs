@@ -11,6 +11,7 @@ use aegis_updates_core::settings::{Direction, Edit, EditPhase};
 use super::messages::Note;
 use super::next::is_same_directory;
 use super::{NextStart, Source};
+use crate::adapter::aegis::command_line::with_data_dir;
 use crate::helper::Job;
 use crate::helper::file_jobs::Location;
 use crate::helper::sandbox::EMPTY_DATA_DIR;
@@ -159,7 +160,7 @@ impl Session<'_> {
             Some(location) if self.is_isolated(launch) => (location, launch.clone()),
             _ => (
                 Location::bare(EMPTY_DATA_DIR.into(), launch),
-                with_empty_directory(launch),
+                with_data_dir(launch, EMPTY_DATA_DIR),
             ),
         };
         let trial = Trial::new(&Files::Live, &[binary]);
@@ -168,21 +169,5 @@ impl Session<'_> {
             .await?;
         let outcome: TrialOutcome = self.protector.helper.run(Job::Trial(Box::new(job))).await?;
         Ok(outcome.step(0).err().map(str::to_owned))
-    }
-}
-
-fn with_empty_directory(launch: &Launch) -> Launch {
-    let mut arguments = vec!["--data-dir".to_owned(), EMPTY_DATA_DIR.to_owned()];
-    let mut words = launch.arguments.iter();
-    while let Some(word) = words.next() {
-        if word == "--data-dir" || word == "-d" {
-            words.next();
-        } else if !word.starts_with("--data-dir=") && !word.starts_with("-d=") {
-            arguments.push(word.clone());
-        }
-    }
-    Launch {
-        arguments,
-        ..launch.clone()
     }
 }

@@ -1,11 +1,11 @@
 //! Builds the notification for a journal record, and its Slack and Alertmanager forms.
 
 use aegis_updates_api::timestamp::rfc3339;
+use aegis_updates_core::advice::wait_reasons::describe_plan;
 use aegis_updates_core::base::address::redact_urls;
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::base::text::format_names;
-use aegis_updates_core::decision::wait_reasons::describe_plan;
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::journal::messages::{detail_suffix, status_verb};
 use aegis_updates_core::journal::record::{Record, actor_name};

@@ -15,8 +15,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aegis_updates_api::member::Order;
+use aegis_updates_core::advice::wait_reasons::{Wait, WaitKind};
 use aegis_updates_core::base::version::Cluster;
-use aegis_updates_core::decision::wait_reasons::{Wait, WaitKind};
 use aegis_updates_core::state_machine::commands::RecordNotified;
 use aegis_updates_host::binary::FetchConfig;
 use futures_util::future::join_all;

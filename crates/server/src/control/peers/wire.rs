@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 
 use aegis_updates_api::member::{HostView, Preview, PreviewNode};
 use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::advice::wait_reasons::Wait;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::base::{msgpack, version};
-use aegis_updates_core::decision::wait_reasons::Wait;
 use aegis_updates_core::fleet::ca_rotation::Step;
 use aegis_updates_core::fleet::intent::Permit;
 use aegis_updates_core::fleet::view::Sample;

@@ -2,13 +2,14 @@
 //! All functions block.
 
 use std::io::{self, Read as _, Write as _};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, TcpStream};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use aegis_updates_host::adapter::aegis::command_line::CommandLine;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
-use aegis_updates_host::process::launch::{Launch, argument};
+use aegis_updates_host::process::launch::Launch;
 use aegis_updates_host::process::proc;
 use anyhow::{Context as _, bail};
 
@@ -138,8 +139,9 @@ impl RunningDatabase {
                 profile: Some(profile),
             });
         }
-        let port_argument =
-            argument(&launch.arguments, &["--port", "-p"]).and_then(|port| port.parse().ok());
+        let port_argument = CommandLine::of(&launch)
+            .port
+            .and_then(|port| port.parse().ok());
         let ip = bound_ip(&launch.arguments);
         Some(Self {
             pid,
@@ -226,7 +228,7 @@ impl RunningDatabase {
     }
 
     pub fn data_dir(&self) -> Option<PathBuf> {
-        let directory = argument(&self.launch.arguments, &["--data-dir", "-d"])?;
+        let directory = CommandLine::of(&self.launch).data_dir?;
         Some(self.launch.working_dir.join(directory))
     }
 
@@ -273,9 +275,9 @@ impl RunningDatabase {
 /// `AEGIS_TLS_CERT`, relative to its working directory.
 fn tls_certificate(launch: &Launch) -> Option<PathBuf> {
     let from_environment = || launch.environment.get("AEGIS_TLS_CERT").cloned();
-    let path = argument(&launch.arguments, &["--tls-cert"]).or_else(from_environment)?;
-    let uses_tls = launch.arguments.iter().any(|word| word == "--tls");
-    uses_tls.then(|| launch.working_dir.join(path))
+    let line = CommandLine::of(launch);
+    let path = line.tls_certificate.or_else(from_environment)?;
+    line.uses_tls.then(|| launch.working_dir.join(path))
 }
 
 /// Finds the innermost link in `program` whose target is named like `db-1.2` or `1.2.0/db`.
@@ -297,9 +299,8 @@ fn version_link(program: PathBuf) -> Option<VersionLink> {
 /// Returns the address that Aegis listens on. It ignores a `--host` that is a name, or an IPv6 address
 /// without brackets.
 pub(super) fn bound_ip(arguments: &[String]) -> IpAddr {
-    argument(arguments, &["--host", "-H"])
-        .and_then(|host| format!("{host}:0").parse::<SocketAddr>().ok())
-        .map_or(Ipv4Addr::LOCALHOST.into(), |address| address.ip())
+    let host = CommandLine::parse(arguments).host;
+    host.unwrap_or(Ipv4Addr::LOCALHOST.into())
 }
 
 /// Returns `ip` as the host of a URL, or `None` if the default, 127.0.0.1, reaches it.

@@ -22,6 +22,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_host::adapter::aegis::Credentials;
+use aegis_updates_host::adapter::aegis::command_line::CommandLine;
 use aegis_updates_host::installation::install::Install;
 use aegis_updates_host::process::detect::DetectedManager;
 use aegis_updates_host::process::launch::Launch;
@@ -38,7 +39,6 @@ use self::ports::{LISTENERS, Ports};
 pub use self::shared_binary::write_binary_paths;
 use super::systemd_unit::instance_name;
 use crate::config::check::host_is_local;
-use crate::config::database::argument;
 use crate::config::{Config, load};
 
 /// The arguments of `adopt`.
@@ -108,10 +108,8 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<Adoption> {
             .any(|(_, it)| !it.listen.members.ip().is_loopback());
     let is_advertised = is_exposed
         || databases.iter().any(|it| {
-            let peers = argument(&it.launch.arguments, &["--peers"]).unwrap_or_default();
-            peers
-                .split_terminator(',')
-                .any(|peer| !host_is_local(peer.trim()))
+            let peers = CommandLine::of(&it.launch).peers;
+            peers.iter().any(|peer| !host_is_local(peer))
         });
     let mut ports = Ports::of(&installed);
     let names = naming::assign(&databases, options, &installed)?;
@@ -216,7 +214,7 @@ fn generate(
     network: &Network,
 ) -> anyhow::Result<GeneratedConfig> {
     let mut summary = database.describe();
-    let node_id = argument(&database.launch.arguments, &["--node-id"]);
+    let node_id = CommandLine::of(&database.launch).node_id;
     let tls_certificate = database.tls_certificate();
     let scheme = match &database.profile {
         Some(profile) => profile.scheme.as_str(),
@@ -484,11 +482,11 @@ fn set_string(table: &mut Table, key: &str, value: impl std::fmt::Display) {
 /// come first, because database hosts often have no default route. Connecting a UDP socket sends no
 /// packet.
 fn outbound_address(launch: &Launch) -> Option<IpAddr> {
-    let peers = argument(&launch.arguments, &["--peers"]).unwrap_or_default();
+    let peers = CommandLine::of(launch).peers;
     // The fallback is in TEST-NET-1, which is reserved and never assigned to a host.
-    let mut destinations = peers.split(',').chain(["192.0.2.1:9"]);
+    let mut destinations = peers.iter().map(String::as_str).chain(["192.0.2.1:9"]);
     destinations.find_map(|destination| {
-        let destination = destination.trim().to_socket_addrs().ok()?.next()?;
+        let destination = destination.to_socket_addrs().ok()?.next()?;
         let wildcard = if destination.is_ipv4() {
             "0.0.0.0:0"
         } else {
@@ -512,7 +510,7 @@ mod tests {
                 .map(str::to_owned)
                 .collect::<Vec<_>>()
         };
-        let port = |text: &str| argument(&words(text), &["--port", "-p"]);
+        let port = |text: &str| CommandLine::parse(&words(text)).port;
         assert_eq!(port("--port 1 -v").as_deref(), Some("1"));
         assert_eq!(port("-v --port=2").as_deref(), Some("2"));
         assert_eq!(port("-p 3").as_deref(), Some("3"));

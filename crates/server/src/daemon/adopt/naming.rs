@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host::process::launch::argument;
+use aegis_updates_host::adapter::aegis::command_line::CommandLine;
 use aegis_updates_host::storage::files;
 use anyhow::bail;
 
@@ -99,9 +99,10 @@ fn is_unique<T: PartialEq>(item: &T, all: &[T]) -> bool {
 
 /// Returns the name that a database's arguments give it.
 fn own_name(arguments: &[String]) -> Option<String> {
-    ["--node-id", "--node-name"]
+    let line = CommandLine::parse(arguments);
+    [line.node_id, line.node_name]
         .into_iter()
-        .filter_map(|flag| argument(arguments, &[flag]))
+        .flatten()
         .map(|name| node_name(&name))
         .find(|name| !name.is_empty())
 }

@@ -5,10 +5,11 @@ use std::net::{SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use aegis_updates_host::adapter::aegis::command_line::CommandLine;
+use aegis_updates_host::binary::install::running::copy_running_binary;
 use aegis_updates_host::installation::marker;
 use aegis_updates_host::process::detect::DetectedManager;
-use aegis_updates_host::process::launch::argument;
-use aegis_updates_host::process::{proc, relocation};
+use aegis_updates_host::process::proc;
 use aegis_updates_host::storage::files;
 use anyhow::{anyhow, bail};
 use serde::Deserialize;
@@ -48,7 +49,7 @@ impl DetectedNode {
         if !marker::path(path).exists() {
             files::remove_durably(path)?;
         }
-        relocation::copy_running_binary(self.pid, path)
+        copy_running_binary(self.pid, path)
             .await
             .map_err(|error| anyhow!(error))
     }
@@ -85,7 +86,7 @@ pub(super) fn check_joined_peers(database: &RunningDatabase) -> anyhow::Result<(
              the command once the database responds"
         )
     })?;
-    let configured = argument(&database.launch.arguments, &["--peers"]).unwrap_or_default();
+    let configured = CommandLine::of(&database.launch).peers;
     let is_local = |address: SocketAddr| {
         let listeners = proc::listening(address.port()).map_or(0, |it| it.sockets);
         is_own_address(address) && is_local_peer_port(address.port(), listeners, port, &configured)
@@ -144,11 +145,11 @@ fn parse_peers(response: &str) -> anyhow::Result<Vec<Peer>> {
 /// Whether a node of this host explains a peer on `port`, on which `listeners` local sockets listen.
 /// A peer reports the address that it binds, so one on another host can appear as `0.0.0.0`.
 /// `own_port` and `configured` are the `--port` and `--peers` of the database that lists the peer.
-fn is_local_peer_port(port: u16, listeners: usize, own_port: u16, configured: &str) -> bool {
+fn is_local_peer_port(port: u16, listeners: usize, own_port: u16, configured: &[String]) -> bool {
     let suffix = format!(":{port}");
     // A database without `--peers` contacts no node, so it cannot have listed itself.
     let own_listeners = usize::from(port == own_port && configured.is_empty());
-    listeners > own_listeners || configured.split(',').any(|it| it.trim().ends_with(&suffix))
+    listeners > own_listeners || configured.iter().any(|it| it.ends_with(&suffix))
 }
 
 /// Returns a peer whose address this host does not have.
@@ -157,11 +158,8 @@ fn remote_peer(arguments: &[String]) -> Option<String> {
         let mut addresses = peer.to_socket_addrs().into_iter().flatten();
         addresses.any(is_own_address)
     };
-    argument(arguments, &["--peers"])?
-        .split(',')
-        .map(str::trim)
-        .find(|peer| !peer.is_empty() && !is_local(peer))
-        .map(str::to_owned)
+    let peers = CommandLine::parse(arguments).peers;
+    peers.into_iter().find(|peer| !is_local(peer))
 }
 
 /// Reads the route, which sends no packet. A bind proves nothing if `ip_nonlocal_bind` is set.
@@ -180,10 +178,15 @@ mod tests {
 
     #[test]
     fn joined_peer_needs_another_node_on_its_port() {
-        assert!(is_local_peer_port(9091, 1, 9090, ""));
-        assert!(is_local_peer_port(9091, 0, 9090, "127.0.0.1:9091"));
-        assert!(!is_local_peer_port(9091, 0, 9090, ""));
-        assert!(!is_local_peer_port(9090, 1, 9090, ""));
+        assert!(is_local_peer_port(9091, 1, 9090, &[]));
+        assert!(is_local_peer_port(
+            9091,
+            0,
+            9090,
+            &["127.0.0.1:9091".into()]
+        ));
+        assert!(!is_local_peer_port(9091, 0, 9090, &[]));
+        assert!(!is_local_peer_port(9090, 1, 9090, &[]));
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Chooses the databases that `adopt --set-up` includes. Any user can start an Aegis server, so a
 //! process must be related to the others to become a node of their cluster. All functions block.
 
+use aegis_updates_host::adapter::aegis::command_line::CommandLine;
 use aegis_updates_host::process::detect::DetectedManager;
-use aegis_updates_host::process::launch::argument;
 use anyhow::bail;
 
 use super::describes;
@@ -64,8 +64,8 @@ struct Candidate {
 
 impl Candidate {
     fn of(database: &RunningDatabase, installed: &Installed) -> Self {
-        let peers = argument(&database.launch.arguments, &["--peers"]).unwrap_or_default();
-        let port_of = |peer: &str| peer.trim().rsplit(':').next()?.parse().ok();
+        let peers = CommandLine::of(&database.launch).peers;
+        let port_of = |peer: &String| peer.rsplit(':').next()?.parse().ok();
         let is_adopted = installed
             .iter()
             .any(|(_, it)| describes(it, database) && database.is_started_as(it));
@@ -73,7 +73,7 @@ impl Candidate {
             pid: database.pid,
             port: database.port,
             user: database.user(),
-            peer_ports: peers.split(',').filter_map(port_of).collect(),
+            peer_ports: peers.iter().filter_map(port_of).collect(),
             has_unit: matches!(database.manager, DetectedManager::Systemd { .. }),
             standing: match database.manager {
                 _ if is_adopted => Standing::Adopted,

@@ -53,7 +53,6 @@ impl RequestBody for UploadBody {
             problem.help("set the Content-Length header")
         })?;
         let bytes = body.into_data_stream();
-        let bytes = bytes.map(|chunk| chunk.map_err(|error| error.to_string()));
         Ok(Self(Upload::new(size, bytes.boxed())))
     }
 }

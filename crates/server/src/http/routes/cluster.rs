@@ -9,10 +9,10 @@ use aegis_updates_api::cluster::{
 };
 use aegis_updates_api::summary::{Summary, SummaryInputs};
 use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::advice::restores;
+use aegis_updates_core::advice::wait_reasons;
+use aegis_updates_core::advice::wait_reasons::REPLACING_CA;
 use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
-use aegis_updates_core::decision::restores;
-use aegis_updates_core::decision::wait_reasons;
-use aegis_updates_core::decision::wait_reasons::REPLACING_CA;
 use aegis_updates_core::state_machine::commands::{ChangeSettings, RaiseVersion};
 use aegis_updates_core::state_machine::refusal::Refusal;
 

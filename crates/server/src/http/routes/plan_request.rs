@@ -37,7 +37,7 @@ pub struct ValidatedPlan {
     /// the copy in the cluster state.
     pub metadata: Option<Metadata>,
     /// Where the release's URL and digest came from.
-    pub selected_by: Option<String>,
+    pub selected_by: Option<super::resolve_release::Selection>,
 }
 
 /// Validates the request, and resolves its release, nodes and strategy.
@@ -152,7 +152,7 @@ pub async fn data_policy(
     skip_rehearsal: bool,
 ) -> Result<DataPolicy, Problem> {
     let policy = DataPolicy::new(accept_loss, skip_rehearsal)
-        .map_err(|why| Kind::MalformedBody.problem(why))?;
+        .map_err(|why| Kind::MalformedBody.problem(why.to_string()))?;
     let is_supported =
         policy.is_default() || call.read().await?.state.head.version >= Cluster::SECOND;
     Ok(if is_supported {

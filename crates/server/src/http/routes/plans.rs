@@ -8,9 +8,9 @@ use aegis_updates_api::plans::{
     CreatePlan, DryRunOutcome, DryRunResponse, ExplainedWait, Explanation, PlanNodes, PlanResponse,
     Plans, Preview,
 };
+use aegis_updates_core::advice::wait_reasons::Wait;
+use aegis_updates_core::advice::{attention, wait_reasons};
 use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::decision::wait_reasons::Wait;
-use aegis_updates_core::decision::{attention, wait_reasons};
 use aegis_updates_core::dry_run;
 use aegis_updates_core::dry_run::Fault;
 use aegis_updates_core::plans::plan;
@@ -47,7 +47,8 @@ async fn preview(call: Call, body: CreatePlan) -> Result<Preview, Problem> {
     let refused = refused.map(|refusal| *Problem::from(refusal).body);
     let preview = Preview::new(preview, release.as_ref(), refused);
     Ok(Preview {
-        selected_by,
+        release_reused: selected_by.as_ref().map(|it| it.is_reused),
+        selected_by: selected_by.map(|it| it.text),
         ..preview
     })
 }

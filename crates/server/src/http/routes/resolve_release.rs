@@ -38,17 +38,26 @@ const GIVEN_URL: &str = "the given URL";
 /// A release, and where its URL and digest came from.
 pub struct Resolved {
     pub release: Release,
-    /// Completes the phrase "selected by".
-    pub selected_by: String,
+    pub selected_by: Selection,
     /// The repository's metadata, if it is newer than the copy in the cluster state.
     pub metadata: Option<Metadata>,
+}
+
+pub struct Selection {
+    /// Completes the phrase "selected by".
+    pub text: String,
+    /// The release is that of an earlier plan or upload.
+    pub is_reused: bool,
 }
 
 impl Resolved {
     fn new(release: Release, selected_by: impl Into<String>) -> Self {
         Self {
             release,
-            selected_by: selected_by.into(),
+            selected_by: Selection {
+                text: selected_by.into(),
+                is_reused: false,
+            },
             metadata: None,
         }
     }
@@ -313,7 +322,11 @@ async fn find_previous_release(
         return Err(several_builds(version, &builds));
     }
     let newest = candidates.into_iter().max_by_key(|(order, ..)| *order);
-    Ok(newest.map(|(_, release, selected_by)| Resolved::new(release.clone(), selected_by)))
+    Ok(newest.map(|(_, release, selected_by)| {
+        let mut resolved = Resolved::new(release.clone(), selected_by);
+        resolved.selected_by.is_reused = true;
+        resolved
+    }))
 }
 
 /// Returns whether the plan ended without a verified download, so that its URL or digest may be

@@ -51,10 +51,10 @@ async fn list(call: Call) -> Result<Tokens, Problem> {
 }
 
 async fn create(call: Call, body: CreateToken) -> Result<TokenResponse, Problem> {
-    let role: Role = body
+    let role = body
         .role
-        .parse()
-        .map_err(|error: String| Kind::MalformedRole.problem(error))?;
+        .parse::<Role>()
+        .map_err(|error| Kind::MalformedRole.problem(error.to_string()))?;
     let id = match body.id {
         Some(id) => token_id(&id)?,
         None => random_id("token"),

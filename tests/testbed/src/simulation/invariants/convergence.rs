@@ -5,7 +5,7 @@
 //! The rollback of an unhealthy node must also never wait for a slot. `Gate::Slot` is the safety
 //! check that makes other nodes wait for one.
 
-use aegis_updates_core::decision::wait_reasons::Wait;
+use aegis_updates_core::advice::wait_reasons::Wait;
 use aegis_updates_core::fleet::node::Node;
 use aegis_updates_core::fleet::view::ClusterView;
 use aegis_updates_core::plans::gates::Gate;

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::advice::delays;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::base::limits::{HEALTH_AGE_MAX, QUORUM_ACK_AGE_MAX, TICK_INTERVAL};
@@ -78,15 +79,13 @@ impl World {
         }
         let view = self.view(id);
         let decision = decide(&self.members[member_index].state, &view);
+        let waits = delays::waits(&self.members[member_index].state, &view, &decision);
         let has_several_plans = self.members[member_index].state.active_plans().count() > 1;
         self.coverage.concurrent_plan_steps += u64::from(has_several_plans);
         // Check that the rollback of an unhealthy node does not wait for the limit on unavailable
         // nodes (I11), and that the decision agrees with the evidence about lost databases.
-        let result = convergence::check_slot_waits(
-            &self.members[member_index].state,
-            &view,
-            &decision.waits,
-        );
+        let result =
+            convergence::check_slot_waits(&self.members[member_index].state, &view, &waits);
         if let Err(detail) = result {
             self.oracle.record_violation("I11", detail);
         }
@@ -104,9 +103,9 @@ impl World {
         {
             self.oracle.record_violation("losses", detail);
         }
-        let gates = decision.waits.iter().map(|wait| wait.code.as_str());
+        let gates = waits.iter().map(|wait| wait.code.as_str());
         self.coverage.record_blocked_gates(gates, has_several_plans);
-        self.waits = decision.waits;
+        self.waits = waits;
         // Carry out the decision.
         if let Some(command) = decision.proposal {
             if let Command::Grant(grant) = &command

@@ -46,9 +46,9 @@ mod replication;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
+use aegis_updates_core::advice::wait_reasons::Wait;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, PlanId};
-use aegis_updates_core::decision::wait_reasons::Wait;
 use aegis_updates_core::host_machine::{EffectOutput, Failure, Input};
 use aegis_updates_core::state_machine::commands::Command;
 use aegis_updates_core::state_machine::persistence;

@@ -110,6 +110,7 @@ impl Apply for Observation {
                 free_slot(state, context, &observation.node, *did_use_restart_permit)?;
             }
             (Report::Data { notes, pause }, Some(plan)) => {
+                record_outlook(state, observation, plan)?;
                 data_checks::record(state, context, plan, &observation.node, notes, *pause)?;
             }
             (Report::Statements(judgement), Some(plan)) => {
@@ -122,6 +123,19 @@ impl Apply for Observation {
         }
         Ok(Reply::Done)
     }
+}
+
+/// Data notes accumulate, so their most severe outlook stays. A failure replaces the outlook.
+fn record_outlook(state: &mut State, observation: &Observation, id: PlanId) -> Result<(), Refusal> {
+    if state.head.version >= Cluster::FIFTH
+        && let Some(progress) = state.plan_mut(id)?.nodes.get_mut(&observation.node)
+    {
+        progress.outlook = match observation.report {
+            Report::Data { .. } => progress.outlook.max(observation.outlook),
+            _ => observation.outlook,
+        };
+    }
+    Ok(())
 }
 
 /// Records that the host started a step.
@@ -234,6 +248,7 @@ fn record_result(
         IntentResult::GrantReturned { .. } | IntentResult::Reverted if rolling_back => Ok(()),
         IntentResult::Recovered => Ok(()),
         IntentResult::Failed { class, detail, .. } => {
+            record_outlook(state, observation, plan)?;
             mark_failed(state, context, plan, name, *class, detail)
         }
         // Any other result does not match the work that the node was given.

@@ -3,9 +3,9 @@
 //! origins (URL prefixes).
 
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_host::binary::fetch::peer_fetch::Piece;
 use aegis_updates_host::binary::fetch::upload::Upload;
 use aegis_updates_host::binary::inspect::InspectRequest;
+use aegis_updates_host::cluster_link::Piece;
 use anyhow::anyhow;
 use futures_util::future::BoxFuture;
 

@@ -6,10 +6,10 @@ use std::future::ready;
 use std::time::Duration;
 
 use aegis_updates_api::member::Preview;
-use aegis_updates_core::decision;
-use aegis_updates_core::decision::wait_reasons::Wait;
+use aegis_updates_core::advice;
+use aegis_updates_core::advice::repository_expiry;
+use aegis_updates_core::advice::wait_reasons::Wait;
 use aegis_updates_core::plans::spec::Spec;
-use aegis_updates_core::releases::expiry;
 use aegis_updates_core::state_machine::wall_clock;
 use futures_util::future::BoxFuture;
 
@@ -29,12 +29,12 @@ impl MemberService {
         let state = self.replica.state();
         let consensus = self.replica.consensus();
         let view = self.replica.evidence().view(&state, &consensus);
-        let mut waits = decision::attention::explain(&state, &view);
+        let mut waits = advice::attention::explain(&state, &view);
         // These depend on the time, which the state lacks while the log is idle.
         waits.extend(self.notification_failures.waits(self.wall_ms()));
         let repository = state.repositories.get(&());
         let metadata_ms = wall_clock::metadata_time_ms(&state, self.wall_ms());
-        waits.extend(repository.and_then(|it| expiry::wait(it, metadata_ms)));
+        waits.extend(repository.and_then(|it| repository_expiry::wait(it, metadata_ms)));
         waits.sort_by_key(|wait| wait.kind);
         LeaderResponse::Known(waits)
     }

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_api::member::{Identity, RaftStatus};
+use aegis_updates_core::advice::restores;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::base::limits::ISOLATED_AFTER;
-use aegis_updates_core::decision::restores;
 use aegis_updates_raft::view::Role;
 
 use crate::control::certificate_expiry::Expiries;

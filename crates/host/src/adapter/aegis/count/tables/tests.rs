@@ -197,7 +197,9 @@ async fn only_required_queries_wait_after_a_429() {
     assert_eq!(requests.load(Ordering::Relaxed), 1);
 
     let names = tables.keys().cloned().collect();
+    let started = tokio::time::Instant::now();
     let counts = aegis.count_tables("shop", names, &Items::new()).await;
+    assert!(started.elapsed() >= Duration::from_millis(300));
     assert_eq!(counts, Ok(tables));
 }
 
