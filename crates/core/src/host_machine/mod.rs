@@ -101,9 +101,7 @@ pub use input::{
     Acknowledgement, AppliedState, EffectDone, EffectOutput, Failure, FailureKind, HealthProbe,
     Input, ManagerStatus, Now, Process,
 };
-#[cfg(feature = "testing")]
-pub use ledger::Work;
-pub use ledger::{Ledger, Phase};
+pub use ledger::{Ledger, Phase, Work};
 pub use memory::Host;
 
 /// Processes one input and returns the actions to perform, in order.
