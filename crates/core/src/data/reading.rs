@@ -286,10 +286,7 @@ impl Reading {
         is_covered(self)
             && is_covered(other)
             && self.items(model) == other.items(model)
-            && self
-                .changed_values(other)
-                .iter()
-                .all(|loss| loss.model != model)
+            && !models_of(&self.changed_values(other)).contains(model)
     }
 
     /// Returns the files from which this reading got nothing, unless `other` did not either.
@@ -332,14 +329,11 @@ impl Loss {
 
     /// Whether only the running process holds, or held, these records.
     pub(super) const fn is_unsaved(&self) -> bool {
-        matches!(
-            self.amount,
-            Amount::Unsaved
-                | Amount::Records {
-                    is_unsaved: true,
-                    ..
-                }
-        )
+        match self.amount {
+            Amount::Records { is_unsaved, .. } => is_unsaved,
+            Amount::Unsaved => true,
+            _ => false,
+        }
     }
 
     /// Returns the number of lost records, if it is known.
@@ -404,11 +398,8 @@ impl fmt::Display for Loss {
                     None => write!(f, "any changes to {model} since the roll")?,
                 }
                 if !unread.is_empty() {
-                    write!(
-                        f,
-                        ", because the old binary cannot read {}",
-                        format_names(unread)
-                    )?;
+                    let files = format_names(unread);
+                    write!(f, ", because the old binary cannot read {files}")?;
                 }
                 Ok(())
             }

@@ -6,7 +6,6 @@
 //! replicates some writes, so a difference in them is only a `Note`.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +25,7 @@ const GIVES_UP_MS: u64 = 15_000;
 /// Time in which the daemon made no observation does not count as a stall beyond this.
 const SAMPLE_GAP_MAX_MS: u64 = 2_000;
 
+const MAY_MISS: &str = "so replicated writes may be missing";
 const RATE_LIMIT: &str = "Aegis itself drops replicated writes above 100 statements a minute, and never replicates transactions or statements with parameters";
 
 /// What a host needs to know about an active plan that may restart its database.
@@ -164,21 +164,32 @@ impl Report {
 }
 
 /// A finding about replicated writes.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Note {
+    #[error("replicated writes stored and replayed: {0}")]
     Replayed(u64),
+    #[error("replicated writes that the database rejected: {0}; see {1}")]
     Rejected(u64, String),
+    #[error("replicated writes that may not have been applied, and were not resent: {0}; see {1}")]
     InDoubt(u64, String),
+    #[error("replicated writes are missing: the store was full and refused {0} requests")]
     StoreFull(u64),
+    #[error("the write listener was interrupted, {MAY_MISS}")]
     Interrupted,
+    #[error(
+        "the replay could not keep up, so new replicated writes were applied before older ones"
+    )]
     Reordered,
+    #[error("the host, or aegis-updates on it, did not run for over 5s, {MAY_MISS}")]
     Paused,
     /// It is unknown from which address this peer connects, so its writes may have waited as a client's do.
+    #[error("the address from which peer {0} connects is unknown, {MAY_MISS} or out of order")]
     Unmeasured(String),
+    #[error("the database was down without a write listener, {MAY_MISS}")]
     Down,
-    Hung {
-        for_ms: u64,
-    },
+    #[error("the database did not respond for {}s, {MAY_MISS}", .for_ms / 1000)]
+    Hung { for_ms: u64 },
+    #[error("table {table} has {} rows than on {peer}; {RATE_LIMIT}", describe_gap(*.rows))]
     RowGap {
         peer: String,
         table: String,
@@ -219,55 +230,9 @@ pub fn pauses_plan(loss: &LostData) -> bool {
     loss.cause == LossCause::StoreFull
 }
 
-impl fmt::Display for Note {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const MAY_MISS: &str = "so replicated writes may be missing";
-        match self {
-            Self::Replayed(writes) => write!(f, "replicated writes stored and replayed: {writes}"),
-            Self::Rejected(writes, directory) => write!(
-                f,
-                "replicated writes that the database rejected: {writes}; see {directory}"
-            ),
-            Self::InDoubt(writes, directory) => write!(
-                f,
-                "replicated writes that may not have been applied, and were not resent: {writes}; see {directory}"
-            ),
-            Self::StoreFull(requests) => write!(
-                f,
-                "replicated writes are missing: the store was full and refused {requests} requests"
-            ),
-            Self::Interrupted => write!(f, "the write listener was interrupted, {MAY_MISS}"),
-            Self::Reordered => write!(
-                f,
-                "the replay could not keep up, so new replicated writes were applied before older ones"
-            ),
-            Self::Paused => write!(
-                f,
-                "the host, or aegis-updates on it, did not run for over 5s, {MAY_MISS}"
-            ),
-            Self::Unmeasured(peer) => write!(
-                f,
-                "the address from which peer {peer} connects is unknown, {MAY_MISS} or out of order"
-            ),
-            Self::Down => write!(
-                f,
-                "the database was down without a write listener, {MAY_MISS}"
-            ),
-            Self::Hung { for_ms } => write!(
-                f,
-                "the database did not respond for {}s, {MAY_MISS}",
-                for_ms / 1000
-            ),
-            Self::RowGap { peer, table, rows } => {
-                let direction = if *rows < 0 { "fewer" } else { "more" };
-                write!(
-                    f,
-                    "table {table} has {} {direction} rows than on {peer}; {RATE_LIMIT}",
-                    rows.abs()
-                )
-            }
-        }
-    }
+fn describe_gap(rows: i64) -> String {
+    let direction = if rows < 0 { "fewer" } else { "more" };
+    format!("{} {direction}", rows.abs())
 }
 
 /// This node's row count minus the peer's, by peer and table, for the tables in which they differ.
@@ -284,12 +249,8 @@ impl RowGaps {
             };
             local.keys().chain(remote.keys()).filter_map(gap).collect()
         };
-        Self(
-            peers
-                .into_iter()
-                .map(|(peer, remote)| (peer, gaps_to(&remote)))
-                .collect(),
-        )
+        let gaps_by_peer = |(peer, remote): (String, Items)| (peer, gaps_to(&remote));
+        Self(peers.into_iter().map(gaps_by_peer).collect())
     }
 
     /// Keeps the gaps that a later comparison also found. The others were writes in flight.

@@ -47,6 +47,14 @@ pub(super) struct Verdict {
     pub findings: Vec<Finding>,
 }
 
+impl Verdict {
+    /// The node may serve.
+    pub fn passed(findings: Vec<Finding>) -> Self {
+        let missing = Vec::new();
+        Self { missing, findings }
+    }
+}
+
 pub(super) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Tolerance) -> Verdict {
     let mut verdict = Verdict::default();
     for part in expected {

@@ -60,10 +60,8 @@ pub fn losses(facts: &Facts, start: &Start) -> Result<Judgement, Stop> {
 pub fn finished_trial<'a>(facts: &'a Facts, binaries: &[Digest]) -> Option<&'a TrialOutcome> {
     facts.answers.trials.iter().find_map(|(trial, outcome)| {
         let is_same = trial.files == facts.files() && trial.binaries.starts_with(binaries);
-        outcome
-            .as_ref()
-            .ok()
-            .filter(|it| is_same && it.stops.len() >= binaries.len())
+        let outcome = outcome.as_ref().ok()?;
+        (is_same && outcome.stops.len() >= binaries.len()).then_some(outcome)
     })
 }
 
@@ -231,11 +229,8 @@ fn with_restore<'a>(
 }
 
 fn list(facts: &Facts, files: Files) -> Result<&OtherFiles, Stop> {
-    facts
-        .answers
-        .other_files
-        .get(&files)
-        .ok_or(Stop::Ask(Question::OtherFiles(files)))
+    let listing = facts.answers.other_files.get(&files);
+    listing.ok_or(Stop::Ask(Question::OtherFiles(files)))
 }
 
 /// Returns a trial that stops each binary cleanly, or `None` if this host cannot run it.

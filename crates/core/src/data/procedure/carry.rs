@@ -159,16 +159,16 @@ pub(super) async fn excuse_sealed(
     host: &mut impl DataHost,
     restart: &Restart,
     binary: Digest,
-    verdict: &mut Verdict,
-) -> Result<(), Unknown> {
+    mut verdict: Verdict,
+) -> Result<Verdict, Unknown> {
     let is_sealed = |loss: &&Loss| matches!(&loss.amount, Amount::NotServed { why, .. } if *why == Unknown::sealed());
     let Some(Loss { model, .. }) = verdict.missing.iter().find(is_sealed).cloned() else {
-        return Ok(());
+        return Ok(verdict);
     };
     let Restart { origin, task, .. } = restart;
     if binary != origin.binary && !task.is_rollback && !task.is_irreversible {
         let Some((copy, _)) = origin.copy.clone() else {
-            return Ok(());
+            return Ok(verdict);
         };
         let trial = Trial::new(&Files::Copy(copy), &[origin.binary]);
         let outcome = match run_trial(host, task, &trial).await {
@@ -177,14 +177,14 @@ pub(super) async fn excuse_sealed(
             outcome => outcome.unwrap_or_default(),
         };
         if !outcome.step(0).is_ok_and(|it| it.sealed.contains(&model)) {
-            return Ok(());
+            return Ok(verdict);
         }
     }
-    let Verdict { missing, findings } = verdict;
+    let Verdict { missing, findings } = &mut verdict;
     missing.retain(|loss| loss.model != model);
     findings.retain(|it| !matches!(it, Finding::Lost(lost) if lost.model == model));
     findings.push(Finding::NotImported(Unknown::sealed()));
-    Ok(())
+    Ok(verdict)
 }
 
 /// Finds out whether the running process has read its predecessor's secrets from the files.

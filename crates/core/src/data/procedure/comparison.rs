@@ -35,9 +35,7 @@ pub(super) async fn compare(
         Err(why) if why.is_login() => match read(host, restart, Files::Live, binary).await? {
             Some(reading) => reading,
             None if restart.origin.reading.is_none() || binary == restart.origin.binary => {
-                let findings = vec![Finding::NotCompared(why)];
-                let missing = Vec::new();
-                return Ok((Verdict { missing, findings }, None));
+                return Ok((Verdict::passed(vec![Finding::NotCompared(why)]), None));
             }
             None => return Err(why),
         },
@@ -48,21 +46,16 @@ pub(super) async fn compare(
         Err(Unknown::NotCountable) => Reading::default(),
         Err(why) => return Err(why),
     };
-    read_origin(host, restart, binary).await?;
+    if restart.origin.reading.is_none() {
+        restart.origin.reading = read_origin(host, restart, binary).await?;
+    }
     // The process that was counted may be a successor of the one that got the import.
-    if let Some(holder) = records
-        .carry
-        .holder
-        .as_ref()
-        .filter(|_| !records.carry.export.is_empty())
+    if let Some(holder) = &records.carry.holder
+        && !records.carry.export.is_empty()
     {
         host.process().await?;
-        if host
-            .memory()
-            .await?
-            .run
-            .is_none_or(|run| run.id != holder.run.id)
-        {
+        let running = host.memory().await?.run;
+        if running.is_none_or(|run| run.id != holder.run.id) {
             return Err(Unknown::failed("the database has restarted again"));
         }
     }
@@ -84,7 +77,7 @@ pub(super) async fn compare(
         actual = host.count(Sampling::Settled).await?;
         verdict = judge(&expected, &actual, &tolerance);
     }
-    read_sources(host, restart, (binary, &actual), &mut expected, &verdict).await?;
+    let expected = read_sources(host, restart, (binary, &actual), expected, &verdict).await?;
     Ok((judge(&expected, &actual, &tolerance), Some(actual)))
 }
 
@@ -105,9 +98,9 @@ async fn read_sources(
     host: &mut impl DataHost,
     restart: &Restart,
     (binary, actual): (Digest, &Reading),
-    expected: &mut [Expected],
+    mut expected: Vec<Expected>,
     verdict: &Verdict,
-) -> Result<(), Unknown> {
+) -> Result<Vec<Expected>, Unknown> {
     let mut shrunk = models_of(&verdict.missing);
     shrunk.extend(verdict.findings.iter().filter_map(|finding| match finding {
         Finding::Lost(lost) => Some(lost.model.clone()),
@@ -118,13 +111,9 @@ async fn read_sources(
     let has_run_alone = binary == restart.origin.binary
         && restart.saved.is_empty()
         && host.layout().storage == Storage::Directory;
-    for part in expected {
-        if !part
-            .reading
-            .models
-            .keys()
-            .any(|model| shrunk.contains(model))
-        {
+    for part in &mut expected {
+        let has_shrunk = part.reading.models.keys().any(|it| shrunk.contains(it));
+        if !has_shrunk {
             continue;
         }
         if let Some((copy, reader)) = part.source.clone() {
@@ -147,23 +136,22 @@ async fn read_sources(
             part.control = Some(actual.only(|it| shrunk.contains(it) && !damaged.contains(it)));
         }
     }
-    Ok(())
+    Ok(expected)
 }
 
-/// Counts the origin's copy, if the origin itself could not be counted.
+/// Counts the origin's copy, for an origin that could not be counted itself.
 async fn read_origin(
     host: &mut impl DataHost,
-    restart: &mut Restart,
+    restart: &Restart,
     binary: Digest,
-) -> Result<(), Unknown> {
-    let (None, Some((copy, fence))) = (&restart.origin.reading, restart.origin.copy.clone()) else {
-        return Ok(());
+) -> Result<Option<(Reading, Option<Fence>)>, Unknown> {
+    let Some((copy, fence)) = restart.origin.copy.clone() else {
+        return Ok(None);
     };
     // Only a binary that starts can be asked, and the origin may be one that no longer does.
     for reader in [restart.origin.binary, binary] {
         if let Some(reading) = read(host, restart, Files::Copy(copy.clone()), reader).await? {
-            restart.origin.reading = Some((reading, fence));
-            break;
+            return Ok(Some((reading, fence)));
         }
         // The new binary would only confirm its own losses.
         let origin = &restart.origin;
@@ -172,7 +160,7 @@ async fn read_origin(
             return Err(Unknown::Failed { detail });
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 /// Returns what a binary reads from the files in a trial, or `None` if no such trial is possible.
@@ -252,6 +240,8 @@ fn expected(
         (None, Some(reading)) => (reading, Basis::Old),
         (None, None) => return parts,
     };
+    let origin = &restart.origin;
+    let source = origin.copy.clone().map(|(copy, _)| (copy, origin.binary));
     for is_suspect in [false, true] {
         let is_selected =
             |model: &str| !is_restored(model) && restart.suspect.contains(model) == is_suspect;
@@ -261,11 +251,7 @@ fn expected(
                 Basis::Drained if is_suspect => Basis::Exact,
                 basis => basis,
             },
-            source: restart
-                .origin
-                .copy
-                .clone()
-                .map(|(copy, _)| (copy, restart.origin.binary)),
+            source: source.clone(),
             control: None,
         });
     }

@@ -12,11 +12,10 @@ use crate::data::host::{DataHost, Process, Sampling};
 use crate::data::other_files::evidence::finished_trial;
 use crate::data::other_files::rule::{collapsed, filled_entries};
 use crate::data::reading::{Amount, Loss};
-use crate::data::reasons::{Finding, Hold};
+use crate::data::reasons::Hold;
 use crate::data::records::{Phase, Records, Restart, is_unbroken};
 use crate::data::task::DataTask;
 use crate::data::unknown::Unknown;
-use crate::data::verification::Verdict;
 
 impl<H: DataHost> Step<'_, H> {
     /// Records what the trials of a decision have shown. The caller stores the records.
@@ -71,18 +70,18 @@ pub(super) async fn has_saved_unseen_models(
     }
 }
 
-/// Adds to the verdict the files that an update has emptied, and records the baseline. The
+/// Returns the files that an update has emptied, and records the baseline. The
 /// caller stores the records.
 pub(super) async fn check_after_start(
     host: &mut impl DataHost,
     records: &mut Records,
-    (restart, binary): (&Restart, Digest),
-    verdict: &mut Verdict,
-) -> Result<(), Unknown> {
+    restart: &Restart,
+    binary: Digest,
+) -> Result<Option<Loss>, Unknown> {
     let (task, binaries) = (&restart.task, [restart.origin.binary, binary]);
     let is_update = !task.is_rollback && !restart.is_unchecked && binary != restart.origin.binary;
     let Some((copy, fence)) = restart.origin.copy.as_ref().filter(|_| is_update) else {
-        return Ok(());
+        return Ok(None);
     };
     let copy = Files::Copy(copy.clone());
     let before = host.other_files(&copy).await?;
@@ -99,12 +98,9 @@ pub(super) async fn check_after_start(
         let control = stops.first().unwrap_or(&before);
         let confirmed = collapsed(control, &now);
         lost.retain(|path| confirmed.contains(path));
-        lost.extend(
-            stops
-                .get(1)
-                .into_iter()
-                .flat_map(|new| collapsed(control, new)),
-        );
+        if let Some(new) = stops.get(1) {
+            lost.extend(collapsed(control, new));
+        }
         lost.sort();
         lost.dedup();
     }
@@ -112,11 +108,7 @@ pub(super) async fn check_after_start(
         records.file_history.add_baseline(binaries, false, now);
     }
     if !lost.is_empty() {
-        let loss = Loss::new(OTHER_FILES, Amount::Files(lost));
-        match task.policy.accepts(OTHER_FILES) {
-            true => verdict.findings.push(Finding::Accepted(loss)),
-            false => verdict.missing.push(loss),
-        }
+        return Ok(Some(Loss::new(OTHER_FILES, Amount::Files(lost))));
     }
-    Ok(())
+    Ok(None)
 }

@@ -3,30 +3,43 @@
 //! The host does not see that stop coming, so it exports the secrets in advance. `catch_up` imports
 //! them, as it does after a crash.
 
-use std::fmt;
-
 use super::carry::note_exit;
 use crate::base::text::format_names;
 use crate::data::carry::{Export, ExportMode};
 use crate::data::facts::Storage;
 use crate::data::host::{DataHost, Process};
 use crate::data::reading::Loss;
-use crate::data::reasons::describe_export;
 use crate::data::unknown::Unknown;
 use crate::fleet::observation::Outlook;
 
 /// What a reboot does to a drained node's data.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RebootNote {
+    #[error("exported {0}, which the daemon imports after a reboot during this drain")]
     Exported(Export),
     /// What the vault holds and the export does not.
+    #[error("a reboot may lose what cannot be exported from the {0}")]
     Unexportable(Loss),
+    #[error(
+        "a reboot may lose all secrets and the shield's settings, which were not exported: {0}"
+    )]
     NotExported(Unknown),
+    #[error("a reboot may lose the shield's settings, which were not exported: {0}")]
     SettingsNotExported(Unknown),
+    #[error(
+        "a reboot loses all data that was not exported, because the database runs without --data-dir"
+    )]
     NoDataDirectory,
+    #[error(
+        "a reboot loses the replicated writes (SQL) that peers accept while this node is down. Pause SQL writes until it runs again"
+    )]
     ReplicatedWrites,
     /// The other nodes on the same machine.
+    #[error(
+        "a reboot also stops {} on the same host, whose secrets are not exported. Only one node can be drained at a time, so save those secrets yourself first",
+        format_names(.0)
+    )]
     SharedHost(Vec<String>),
 }
 
@@ -54,11 +67,9 @@ pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNot
             carry.follow(memory, None);
             notes.extend((!carry.export.is_empty()).then_some(RebootNote::Exported(carry.export)));
             notes.extend(exported.left.into_iter().map(RebootNote::Unexportable));
-            notes.extend(
-                exported
-                    .settings_refusal
-                    .map(RebootNote::SettingsNotExported),
-            );
+            if let Some(why) = exported.settings_refusal {
+                notes.push(RebootNote::SettingsNotExported(why));
+            }
             records.is_uncountable = false;
         }
         Err(why) if why.is_interruption() => return Err(why),
@@ -86,26 +97,5 @@ impl RebootNote {
             Self::Exported(_) => Outlook::RebootKeepsData,
             _ => Outlook::RebootMayLoseData,
         }
-    }
-}
-
-impl fmt::Display for RebootNote {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let warning = match self {
-            Self::Exported(export) => {
-                let export = describe_export(*export);
-                return write!(f, "exported {export}, which the daemon imports after a reboot during this drain");
-            }
-            Self::Unexportable(loss) => format!("may lose what cannot be exported from the {loss}"),
-            Self::NotExported(why) => format!("may lose all secrets and the shield's settings, which were not exported: {why}"),
-            Self::SettingsNotExported(why) => format!("may lose the shield's settings, which were not exported: {why}"),
-            Self::NoDataDirectory => "loses all data that was not exported, because the database runs without --data-dir".to_owned(),
-            Self::ReplicatedWrites => "loses the replicated writes (SQL) that peers accept while this node is down. Pause SQL writes until it runs again".to_owned(),
-            Self::SharedHost(nodes) => format!(
-                "also stops {} on the same host, whose secrets are not exported. Only one node can be drained at a time, so save those secrets yourself first",
-                format_names(nodes)
-            ),
-        };
-        write!(f, "a reboot {warning}")
     }
 }

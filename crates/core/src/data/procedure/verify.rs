@@ -6,6 +6,7 @@ use super::carry::{catch_up, excuse_sealed, import, lost_in_crash};
 use super::comparison::compare;
 use super::copies::{delete_conversions, expire_unusable, retain_replaced};
 use super::other_files::check_after_start;
+use crate::data::OTHER_FILES;
 use crate::data::expiry::Reachable;
 use crate::data::facts::Storage;
 use crate::data::host::{DataHost, Process};
@@ -13,15 +14,20 @@ use crate::data::reading::{Amount, Loss};
 use crate::data::reasons::{Finding, Hold};
 use crate::data::records::{Phase, Records, Restart};
 use crate::data::unknown::Unknown;
+use crate::data::verification::Verdict;
 
 /// Returns the findings if the node may serve.
 pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
-    let result = try_verify(host).await;
-    let has_failed = matches!(result, Err(Hold::NotVerified(Unknown::Failed { .. })));
+    let mut result = try_verify(host).await;
+    let has_failed = matches!(result, Err(Unknown::Failed { .. }));
     if has_failed && forget_missing_copy(host).await == Ok(true) {
-        return try_verify(host).await;
+        result = try_verify(host).await;
     }
-    result
+    match result {
+        Ok(verdict) if verdict.missing.is_empty() => Ok(verdict.findings),
+        Ok(verdict) => Err(Hold::Missing(verdict.missing)),
+        Err(why) => Err(Hold::NotVerified(why)),
+    }
 }
 
 /// Continues the restart without the origin's copy if that is gone, and returns whether it is.
@@ -45,57 +51,62 @@ async fn forget_missing_copy(host: &mut impl DataHost) -> Result<bool, Unknown> 
     host.store(&records).await.map(|()| true)
 }
 
-async fn try_verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
-    let mut records = host.load().await.map_err(Hold::NotVerified)?;
+async fn try_verify(host: &mut impl DataHost) -> Result<Verdict, Unknown> {
+    let mut records = host.load().await?;
     let Some(restart) = records.restart.clone() else {
         if !records.carry.export.is_empty() {
             // The daemon repeats an import that fails.
             let _ = catch_up(host, true).await;
         }
-        return Ok(records.unreported);
+        return Ok(Verdict::passed(records.unreported));
     };
-    let Process::Running(binary) = host.process().await.map_err(Hold::NotVerified)? else {
+    let Process::Running(binary) = host.process().await? else {
         let detail = "it is not running".to_owned();
-        return Err(Hold::NotVerified(Unknown::NoResponse { detail }));
+        return Err(Unknown::NoResponse { detail });
     };
     // The restart was abandoned before the stop.
     if restart.phase() == Phase::NotStarted && binary == restart.origin.binary {
         records.restart = None;
         // The process may have crashed meanwhile. `catch_up` repeats an import that fails.
         let _ = import(host, &mut records, binary).await;
-        host.store(&records).await.map_err(Hold::NotVerified)?;
+        host.store(&records).await?;
         if restart.task.is_rollback {
             delete_conversions(host, &records).await;
         }
-        return Ok(records.unreported);
+        return Ok(Verdict::passed(records.unreported));
     }
     // Lost records do not return, and new ones must not hide them. A route may start to work.
     let mut missing = restart.missing.iter();
     if missing.any(|loss| !matches!(loss.amount, Amount::NotServed { .. })) {
-        return Err(Hold::Missing(restart.missing));
+        return Ok(Verdict {
+            missing: restart.missing,
+            findings: Vec::new(),
+        });
     }
     let imported = import(host, &mut records, binary).await;
     let mut restart = records.restart.clone().unwrap_or(restart);
-    let refused = match imported {
-        Ok(()) => Vec::new(),
-        Err(why) => not_imported(host, &records, &mut restart, why)?,
-    };
-    let (mut verdict, reading) = compare(host, &records, &mut restart, binary)
-        .await
-        .map_err(Hold::NotVerified)?;
+    let mut refused = Vec::new();
+    if let Err(why) = imported {
+        refused = not_imported(host, &records, &restart, why.clone())?;
+        if refused.is_empty() {
+            restart.findings.push(Finding::NotImported(why));
+        }
+    }
+    let (mut verdict, reading) = compare(host, &records, &mut restart, binary).await?;
     verdict.missing.extend(refused);
-    excuse_sealed(host, &restart, binary, &mut verdict)
-        .await
-        .map_err(Hold::NotVerified)?;
-    check_after_start(host, &mut records, (&restart, binary), &mut verdict)
-        .await
-        .map_err(Hold::NotVerified)?;
+    verdict = excuse_sealed(host, &restart, binary, verdict).await?;
+    if let Some(loss) = check_after_start(host, &mut records, &restart, binary).await? {
+        match restart.task.policy.accepts(OTHER_FILES) {
+            true => verdict.findings.push(Finding::Accepted(loss)),
+            false => verdict.missing.push(loss),
+        }
+    }
     if !verdict.missing.is_empty() {
         restart.missing.clone_from(&verdict.missing);
         restart.started = Some(binary);
         records.restart = Some(restart);
-        host.store(&records).await.map_err(Hold::NotVerified)?;
-        return Err(Hold::Missing(verdict.missing));
+        host.store(&records).await?;
+        return Ok(verdict);
     }
     for lost in lost_in_crash(&records) {
         let is_same = |it: &Finding| matches!(it, Finding::Lost(it) if it.model == lost.model);
@@ -111,7 +122,7 @@ async fn try_verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
     records.clear_refusal(&restart.task, binary);
     (records.writer, records.last_reading) = (Some(binary), reading);
     // Stored before any copy is deleted, because the restart refers to them.
-    host.store(&records).await.map_err(Hold::NotVerified)?;
+    host.store(&records).await?;
     let reachable = Reachable {
         running: binary,
         rollback_target: restart.task.rollback_target,
@@ -126,29 +137,24 @@ async fn try_verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
     {
         let _ = host.store(&records).await;
     }
-    Ok(findings)
+    Ok(Verdict::passed(findings))
 }
 
 /// Returns what keeps the node out of rotation after a failed import.
 fn not_imported(
     host: &impl DataHost,
     records: &Records,
-    restart: &mut Restart,
+    restart: &Restart,
     why: Unknown,
-) -> Result<Vec<Loss>, Hold> {
+) -> Result<Vec<Loss>, Unknown> {
     let (total, mut models) = (records.carry.export.secrets, host.layout().in_memory);
     models.retain(|model| total > 0 && !restart.accepted.contains(model));
     if why.is_interruption() || why.is_login() && !models.is_empty() {
-        return Err(Hold::NotVerified(why));
-    }
-    if models.is_empty() {
-        restart.findings.push(Finding::NotImported(why.clone()));
+        return Err(why);
     }
     let amount = Amount::NotServed { total, why };
-    Ok(models
-        .iter()
-        .map(|it| Loss::new(it, amount.clone()))
-        .collect())
+    let loss = |model: &String| Loss::new(model, amount.clone());
+    Ok(models.iter().map(loss).collect())
 }
 
 /// Forgets the losses that `verify` returned, once the ledger has them.
