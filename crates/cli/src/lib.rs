@@ -51,6 +51,16 @@ struct Session {
     globals: Globals,
 }
 
+impl Session {
+    /// Fails with `message` as a usage error unless `--reason` was given.
+    fn require_reason(&self, message: &str) -> Result<(), Failure> {
+        match self.globals.reason {
+            Some(_) => Ok(()),
+            None => Err(Failure::usage(message)),
+        }
+    }
+}
+
 /// The result of a command: its exit code, or an error to print.
 type CommandResult = Result<Exit, Failure>;
 

@@ -55,10 +55,8 @@ pub struct DrainArgs {
 /// Drains a node and follows the plan until the node is out of rotation. With `--wait`, retries
 /// until the drain can start.
 pub async fn drain(session: &Session, args: DrainArgs) -> CommandResult {
-    if session.globals.reason.is_none() {
-        let message = "draining a node requires `--reason TEXT`, which tells other operators why it is out of rotation";
-        return Err(Failure::usage(message));
-    }
+    let message = "draining a node requires `--reason TEXT`, which tells other operators why it is out of rotation";
+    session.require_reason(message)?;
     let (node, duration) = (args.node, args.lasts);
     // Draining a drained node resets its deadline. With `--wait`, the existing drain may belong to
     // another caller, so leave it unchanged.

@@ -37,10 +37,8 @@ pub async fn run(session: &Session, verb: HoldVerb) -> Result<(), Failure> {
     let client = &session.client;
     match verb {
         HoldVerb::Hold { lasts } => {
-            if session.globals.reason.is_none() {
-                let message = "a hold requires `--reason TEXT`, which tells other operators why rolls are blocked";
-                return Err(Failure::usage(message));
-            }
+            let message = "a hold requires `--reason TEXT`, which tells other operators why rolls are blocked";
+            session.require_reason(message)?;
             let ttl = lasts.to_string();
             client.place_hold(&HoldRequest { ttl }).await?;
             note!(

@@ -243,9 +243,7 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> CommandResult {
             }
         }
         NodeVerb::ReleaseSlot { node, host_is_off } => {
-            if session.globals.reason.is_none() {
-                return Err(Failure::usage("releasing a slot requires `--reason TEXT`"));
-            }
+            session.require_reason("releasing a slot requires `--reason TEXT`")?;
             let message = format!(
                 "Releasing the slot allows another node to be taken down while {node} is unreachable."
             );
@@ -282,11 +280,7 @@ async fn arm(session: &Session, mut nodes: Vec<String>, all: bool) -> Result<(),
 }
 
 async fn mark_down(session: &Session, node: &str) -> Result<(), Failure> {
-    if session.globals.reason.is_none() {
-        return Err(Failure::usage(
-            "marking a host down requires `--reason TEXT`",
-        ));
-    }
+    session.require_reason("marking a host down requires `--reason TEXT`")?;
     let question = format!(
         "Verify first that {node} is off: a host that is only cut off from the others may still serve clients and \
          restart its database. Mark it down?"

@@ -336,11 +336,7 @@ async fn override_check(
         session.client.remove_override(plan, gate).await?;
         return status::status(session, false).await;
     }
-    if session.globals.reason.is_none() {
-        return Err(Failure::usage(
-            "overriding a check requires `--reason TEXT`",
-        ));
-    }
+    session.require_reason("overriding a check requires `--reason TEXT`")?;
     print_outcome(session, &session.client.override_check(plan, gate).await?).await
 }
 

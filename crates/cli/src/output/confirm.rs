@@ -31,7 +31,7 @@ pub async fn by_name(session: &Session, warning: &str) -> Result<(), Failure> {
     if session.globals.yes {
         return Ok(());
     }
-    require_terminal_or_yes(session)?;
+    require_terminal()?;
     let Cluster { cluster, .. } = session.client.cluster().await?;
     // `--yes` was handled above, so always prompt.
     typed(false, warning, &cluster)
@@ -50,15 +50,6 @@ pub fn typed(skip_prompt: bool, warning: &str, name: &str) -> Result<(), Failure
     Err(Failure::NotConfirmed(
         "the name that you entered does not match the cluster name".to_owned(),
     ))
-}
-
-/// Returns an error if stdin is not a terminal and `--yes` was not given.
-fn require_terminal_or_yes(session: &Session) -> Result<(), Failure> {
-    if session.globals.yes {
-        Ok(())
-    } else {
-        require_terminal()
-    }
 }
 
 fn require_terminal() -> Result<(), Failure> {

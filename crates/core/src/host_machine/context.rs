@@ -12,6 +12,7 @@ use super::part::SwapPart;
 use super::{
     data_checks, data_loss, isolation, permits, probes, reports, restore, revert, statements, work,
 };
+use crate::base::duration::Millis;
 use crate::base::limits::HEALTH_AGE_MAX;
 use crate::fleet::observation::{Notice, Report};
 use crate::plans::balancer_waits::BalancerWait;
@@ -285,6 +286,13 @@ impl StepContext<'_> {
             work.failed_attempts = 0;
             work.failure = None;
         });
+        Flow::Continue
+    }
+
+    /// Clears the work's failure, so that the current part runs again after `delay`.
+    pub(crate) fn retry_after(&mut self, delay: Millis) -> Flow {
+        self.memory.retry_at_ms = self.now.ms.saturating_add(delay.0);
+        self.update_work(|work| work.failure = None);
         Flow::Continue
     }
 

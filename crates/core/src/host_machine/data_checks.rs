@@ -160,7 +160,7 @@ pub(super) fn rehearse(context: &mut StepContext, work: &Work) -> Option<Flow> {
         Some(failure)
             if failure.kind == FailureKind::Transient && work.failed_attempts < ATTEMPTS_MAX =>
         {
-            retry(context)
+            context.retry_after(RETRY_PAUSE)
         }
         Some(failure) => {
             work::fail_with_effect_error(context, Step::Staging, Class::StagingFailed, failure)
@@ -194,13 +194,7 @@ pub(super) fn retry_protection(context: &mut StepContext, work: &Work) -> Option
     let has_time = work.failed_attempts < ATTEMPTS_MAX
         || !could_serve && context.elapsed(work.since_ms) < work.intent.deadlines.verify.0;
     let may_pass = matches!(failure.kind, FailureKind::Transient | FailureKind::DiskFull);
-    (context.ledger.is_unverified && may_pass && has_time).then(|| retry(context))
-}
-
-fn retry(context: &mut StepContext) -> Flow {
-    context.memory.retry_at_ms = context.now.ms.saturating_add(RETRY_PAUSE.0);
-    context.update_work(|work| work.failure = None);
-    Flow::Continue
+    (context.ledger.is_unverified && may_pass && has_time).then(|| context.retry_after(RETRY_PAUSE))
 }
 
 /// Keeps the node out of rotation until it is verified, because the database is about to be started
@@ -246,7 +240,7 @@ pub(super) fn verify_data(context: &mut StepContext, work: &Work) -> Option<Flow
     Some(if is_final {
         work::fail_with_effect_error(context, Step::Verifying, class, failure)
     } else {
-        retry(context)
+        context.retry_after(RETRY_PAUSE)
     })
 }
 

@@ -159,9 +159,7 @@ fn handle_revert_failure(context: &mut StepContext, work: &Work) -> Flow {
         });
         return Flow::Continue;
     }
-    context.memory.retry_at_ms = context.now.ms.saturating_add(RETRY_INTERVAL.0);
-    context.update_work(|work| work.failure = None);
-    Flow::Continue
+    context.retry_after(RETRY_INTERVAL)
 }
 
 /// Makes the node ready and reports the answer.

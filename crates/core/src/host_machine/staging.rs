@@ -189,25 +189,14 @@ fn fetch(
     if let Some(failure) = &work.failure {
         let is_transient = matches!(failure.kind, FailureKind::Transient | FailureKind::TimedOut);
         if !is_transient || work.failed_attempts > deadlines.staging_retries || remaining_ms == 0 {
-            return work::fail_with_effect_error(
-                context,
-                Step::Staging,
-                Class::StagingFailed,
-                failure,
-            );
+            return fail_staging(context, failure);
         }
-        context.memory.retry_at_ms = context.now.ms.saturating_add(backoff_ms(context, work));
-        context.update_work(|work| work.failure = None);
-        return Flow::Continue;
+        let backoff = Millis(backoff_ms(context, work));
+        return context.retry_after(backoff);
     }
     if remaining_ms == 0 {
         let failure = Failure::new(FailureKind::TimedOut, "staging timed out");
-        return work::fail_with_effect_error(
-            context,
-            Step::Staging,
-            Class::StagingFailed,
-            &failure,
-        );
+        return fail_staging(context, &failure);
     }
     let timeout = Millis(remaining_ms);
     let probe = context.memory.probe.as_ref();
@@ -227,6 +216,10 @@ fn fetch(
             restore: work.intent.backup_to_restore.clone(),
         },
     })
+}
+
+fn fail_staging(context: &mut StepContext, failure: &Failure) -> Flow {
+    work::fail_with_effect_error(context, Step::Staging, Class::StagingFailed, failure)
 }
 
 /// Returns the exponential backoff plus up to 25% jitter, so that hosts that failed together do

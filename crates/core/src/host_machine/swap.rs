@@ -6,7 +6,7 @@
 
 use super::action::{DataCopy, Effect, LaunchConfig, Restore};
 use super::context::{Flow, StepContext};
-use super::input::HealthProbe;
+use super::input::{Failure, HealthProbe};
 use super::ledger::Work;
 use super::part::{RestartPart, SwapPart};
 use super::permits::PermitStatus;
@@ -182,12 +182,7 @@ fn stop(
         return match context.fresh_probe() {
             None => Flow::Wait,
             Some(probe) if probe.is_down() => context.next_part(),
-            Some(_) => work::fail_with_effect_error(
-                context,
-                Step::Restarting,
-                Class::LauncherActivationFailed,
-                failure,
-            ),
+            Some(_) => fail_restart(context, failure),
         };
     }
     let is_replacement = |process| {
@@ -252,16 +247,9 @@ fn start(context: &mut StepContext, work: &Work, target_digest: Digest) -> Flow 
             fallback::record_stopped_binary(context, work);
         }
         if failure.is_refusal || work.failed_attempts > deadlines.restart_retries {
-            return work::fail_with_effect_error(
-                context,
-                Step::Restarting,
-                Class::LauncherActivationFailed,
-                failure,
-            );
+            return fail_restart(context, failure);
         }
-        context.memory.retry_at_ms = context.now.ms.saturating_add(START_RETRY_INTERVAL.0);
-        context.update_work(|work| work.failure = None);
-        return Flow::Continue;
+        return context.retry_after(START_RETRY_INTERVAL);
     }
     if work.intent.hard_fork {
         match permits::poll_permit(context, PermitKind::Start) {
@@ -292,6 +280,11 @@ fn start(context: &mut StepContext, work: &Work, target_digest: Digest) -> Flow 
         }),
         timeout: deadlines.start,
     })
+}
+
+fn fail_restart(context: &mut StepContext, failure: &Failure) -> Flow {
+    let class = Class::LauncherActivationFailed;
+    work::fail_with_effect_error(context, Step::Restarting, class, failure)
 }
 
 impl Work {

@@ -161,12 +161,7 @@ pub(super) fn drive_rejoining(context: &mut StepContext, work: &Work, probe: &He
             Some(failure) if timed_out => {
                 work::fail_with_effect_error(context, Step::Rejoining, Class::RejoinFailed, failure)
             }
-            Some(_) => {
-                context.memory.retry_at_ms =
-                    context.now.ms.saturating_add(UNDRAIN_RETRY_INTERVAL.0);
-                context.update_work(|work| work.failure = None);
-                Flow::Continue
-            }
+            Some(_) => context.retry_after(UNDRAIN_RETRY_INTERVAL),
             None => context.run_for_work(Effect::Undrain),
         },
         // Become ready, and give load balancers time to notice.

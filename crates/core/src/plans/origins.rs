@@ -28,7 +28,8 @@ enum AllowlistEntry {
 }
 
 /// The error for a rejected URL or an invalid allowlist entry.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{url} is not allowed: {reason}")]
 pub struct NotAllowed {
     /// The URL with its secrets redacted.
     pub url: String,
@@ -221,14 +222,6 @@ fn rejection(url: &str, reason: &str) -> NotAllowed {
         reason: reason.to_owned(),
     }
 }
-
-impl fmt::Display for NotAllowed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} is not allowed: {}", self.url, self.reason)
-    }
-}
-
-impl std::error::Error for NotAllowed {}
 
 /// Returns a warning if the allowlist admits every HTTPS server, as the default does.
 pub fn unrestricted_warning(url_allow: &[String]) -> Option<&'static str> {

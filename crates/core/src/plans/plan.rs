@@ -59,6 +59,16 @@ pub struct RollbackCause {
     pub since_run_ms: u64,
 }
 
+impl RollbackCause {
+    pub(crate) const fn all_nodes(class: Class, since_run_ms: u64) -> Self {
+        Self {
+            scope: Scope::All,
+            class,
+            since_run_ms,
+        }
+    }
+}
+
 /// A plan as stored in the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
@@ -225,41 +235,20 @@ impl Plan {
 
     /// Starts rolling back. If a rollback has already begun, its scope is widened and never
     /// narrowed.
-    pub fn rollback(&mut self, rollback_cause: RollbackCause) -> Result<(), InvalidPlanTransition> {
+    pub fn rollback(&mut self, mut cause: RollbackCause) -> Result<(), InvalidPlanTransition> {
         if !self.status.is_active() {
             return Err(self.invalid_transition("turn"));
         }
-        self.rollback = Some(match (self.rollback.take(), rollback_cause) {
-            // Both rollbacks name nodes, so cover the union.
-            (
-                Some(RollbackCause {
-                    scope: Scope::Nodes(mut covered),
-                    ..
-                }),
-                RollbackCause {
-                    scope: Scope::Nodes(additional),
-                    class,
-                    since_run_ms,
-                },
-            ) => {
-                covered.extend(additional);
-                RollbackCause {
-                    scope: Scope::Nodes(covered),
-                    class,
-                    since_run_ms,
-                }
+        if let Some(earlier) = self.rollback.take() {
+            match (&earlier.scope, &mut cause.scope) {
+                // An existing rollback of all nodes already covers the new one.
+                (Scope::All, _) => cause = earlier,
+                // Both rollbacks name nodes, so cover the union.
+                (Scope::Nodes(covered), Scope::Nodes(nodes)) => nodes.extend(covered.clone()),
+                (Scope::Nodes(_), Scope::All) => {}
             }
-            // An existing rollback of all nodes already covers the new one.
-            (
-                Some(
-                    old @ RollbackCause {
-                        scope: Scope::All, ..
-                    },
-                ),
-                _,
-            ) => old,
-            (_, new) => new,
-        });
+        }
+        self.rollback = Some(cause);
         self.rollback_notice_until_run_ms = None;
         self.cancelling = false;
         self.status = Status::RollingBack;
@@ -291,17 +280,8 @@ impl Plan {
 
     /// Marks the plan as cancelled. A plan that is rolling back cannot be cancelled.
     pub fn cancelled(&mut self) -> Result<(), InvalidPlanTransition> {
-        let is_allowed = |status: &Status| {
-            matches!(
-                status,
-                Status::Pending
-                    | Status::InProgress
-                    | Status::Paused {
-                        direction: Direction::Forward,
-                        ..
-                    }
-            )
-        };
+        let is_allowed =
+            |status: &Status| *status == Status::Pending || status.is_rolling_forward();
         self.transition("cancelled", is_allowed, Status::Cancelled)
     }
 
@@ -342,15 +322,7 @@ impl Plan {
 
     /// Returns whether the plan's own rollback, running or paused, covers `node`.
     pub fn rolls_back(&self, node: &NodeName) -> bool {
-        let is_rolling_back = matches!(
-            self.status,
-            Status::RollingBack
-                | Status::Paused {
-                    direction: Direction::Back,
-                    ..
-                }
-        );
-        is_rolling_back
+        self.status.is_rolling_back()
             && self
                 .rollback
                 .as_ref()

@@ -51,6 +51,19 @@ impl Status {
         )
     }
 
+    /// Returns whether the plan is rolling back, or was when it paused.
+    pub(crate) const fn is_rolling_back(&self) -> bool {
+        match self {
+            Self::Paused { direction, .. } => matches!(direction, Direction::Back),
+            status => matches!(status, Self::RollingBack),
+        }
+    }
+
+    /// Returns whether the plan is moving toward its target, or was when it paused.
+    pub(crate) const fn is_rolling_forward(&self) -> bool {
+        self.is_active() && !self.is_rolling_back()
+    }
+
     pub const fn is_final(&self) -> bool {
         matches!(
             self,

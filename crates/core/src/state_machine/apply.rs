@@ -38,7 +38,7 @@ use super::refusal::Refusal;
 use super::settle::settle;
 use super::state::{Reply, State, Term};
 use super::submission::{Position, Submission};
-use super::transitions::transition_plan;
+use super::transitions::pause_plan;
 use super::{idempotency, snapshots, wall_clock};
 use crate::access::principal::Principal;
 use crate::base::ids::{MemberId, NodeName};
@@ -257,12 +257,7 @@ fn raise_alarm(state: &mut State, context: &mut Context<'_>, detail: &str) {
     let text = state.stored_text();
     for id in state.active_plan_ids() {
         // This fails only for a plan that is already paused.
-        let _ = transition_plan(state, context, id, |plan| {
-            // `false`: quorum was not lost.
-            plan.pause(false)?;
-            plan.detail = Some(text.alarm(detail));
-            Ok(())
-        });
+        let _ = pause_plan(state, context, id, text.alarm(detail));
     }
 }
 

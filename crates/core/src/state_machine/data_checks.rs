@@ -7,7 +7,7 @@
 use super::apply::Context;
 use super::refusal::Refusal;
 use super::state::State;
-use super::transitions::transition_plan;
+use super::transitions::pause_plan;
 use crate::base::ids::{NodeName, PlanId};
 use crate::base::limits::LOSSES_MAX;
 use crate::data::status::LostData;
@@ -71,14 +71,8 @@ pub fn record(
     if !(pause && plan.is_advancing() && plan.can_roll_back()) {
         return Ok(());
     }
-    transition_plan(state, context, id, |plan| {
-        // `false`: quorum was not lost.
-        plan.pause(false)?;
-        plan.detail = Some(format!(
-            "{node} is missing replicated writes, because its write store was full"
-        ));
-        Ok(())
-    })
+    let why = format!("{node} is missing replicated writes, because its write store was full");
+    pause_plan(state, context, id, why)
 }
 
 /// Records a loss that no operator accepted, and pauses the node's update or restart so that no
@@ -108,13 +102,8 @@ pub(crate) fn record_loss(
         return Ok(());
     };
     let id = plan.id;
-    transition_plan(state, context, id, |plan| {
-        // `false`: quorum was not lost.
-        plan.pause(false)?;
-        // The wait code, because stored wording can never change. The node's row has the figures.
-        plan.detail = Some(format!("data_lost ({name})"));
-        Ok(())
-    })
+    // The wait code, because stored wording can never change. The node's row has the figures.
+    pause_plan(state, context, id, format!("data_lost ({name})"))
 }
 
 /// Returns whether a plan with data checks has not granted any node yet. A failed check then fails
@@ -170,10 +159,5 @@ pub(crate) fn pause_for_review(
     if review != Some(RehearsalReview::Due) || plan.is_irreversible() {
         return Ok(());
     }
-    transition_plan(state, context, plan.id, |plan| {
-        // `false`: quorum was not lost.
-        plan.pause(false)?;
-        plan.detail = Some(REVIEW_PAUSE.to_owned());
-        Ok(())
-    })
+    pause_plan(state, context, plan.id, REVIEW_PAUSE.to_owned())
 }

@@ -8,7 +8,7 @@ use std::fmt;
 
 use super::state::State;
 use crate::base::ids::{NodeName, PlanId};
-use crate::plans::plan::{Direction, Status};
+use crate::plans::plan::Status;
 use crate::plans::progress;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,17 +110,7 @@ fn check_active_plans(state: &State, violations: &mut Vec<Violation>) {
     if held > allowed {
         violations.push(Violation::OverBudget { held, allowed });
     }
-    let is_rolling_back = |status: &Status| {
-        matches!(
-            status,
-            Status::RollingBack
-                | Status::Paused {
-                    direction: Direction::Back,
-                    ..
-                }
-        )
-    };
     let without_cause =
-        active_plans().filter(|plan| is_rolling_back(&plan.status) && plan.rollback.is_none());
+        active_plans().filter(|plan| plan.status.is_rolling_back() && plan.rollback.is_none());
     violations.extend(without_cause.map(|plan| Violation::RollbackWithoutCause { plan: plan.id }));
 }

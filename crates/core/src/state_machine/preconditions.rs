@@ -18,7 +18,7 @@ use super::commands::ProposeSnapshot;
 use super::hold_gates;
 use super::refusal::Refusal;
 use super::state::State;
-use super::transitions::transition_plan;
+use super::transitions::pause_plan;
 use crate::base::digest::Digest;
 use crate::base::ids::NodeName;
 use crate::plans::gates::{BlockedGate, Gate};
@@ -102,12 +102,7 @@ pub(crate) fn take_snapshot(
         if let Status::Aborted { why } = snapshot.status {
             state.plan_mut(plan.id)?.snapshot = None;
             let detail = state.stored_text().snapshot_failed(why);
-            return transition_plan(state, context, plan.id, |plan| {
-                // `false`: quorum was not lost.
-                plan.pause(false)?;
-                plan.detail = Some(detail);
-                Ok(())
-            });
+            return pause_plan(state, context, plan.id, detail);
         }
         if databases
             .iter()

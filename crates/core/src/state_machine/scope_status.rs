@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 
 use super::state::State;
 use crate::base::ids::NodeName;
-use crate::plans::plan::{Direction, Plan, Status};
+use crate::plans::plan::{Plan, Status};
 
 /// Whether none, some or all of the nodes run the release of the latest update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -177,12 +177,7 @@ impl Transition {
         match plan.status {
             Status::Pending => Self::AwaitingCutover,
             _ if plan.status.is_final() => Self::Idle,
-            Status::RollingBack
-            | Status::Paused {
-                direction: Direction::Back,
-                ..
-            } => Self::RollingBack,
-            _ if plan.is_rollback_plan() => Self::RollingBack,
+            _ if plan.status.is_rolling_back() || plan.is_rollback_plan() => Self::RollingBack,
             _ => Self::CuttingOver,
         }
     }

@@ -17,7 +17,7 @@ use crate::base::ids::{Generation, NodeName, PlanId};
 use crate::base::text::format_names;
 use crate::journal::fact::Fact;
 use crate::plans::plan;
-use crate::plans::plan::{InvalidPlanTransition, Plan, RollbackCause, Scope};
+use crate::plans::plan::{InvalidPlanTransition, Plan, RollbackCause};
 use crate::plans::progress::{InvalidNodeTransition, Progress, Status};
 use crate::plans::spec::Kind;
 
@@ -115,6 +115,20 @@ pub(crate) fn transition_plan(
     Ok(())
 }
 
+/// Pauses a plan for a reason other than a loss of quorum.
+pub(crate) fn pause_plan(
+    state: &mut State,
+    context: &mut Context<'_>,
+    id: PlanId,
+    why: String,
+) -> Result<(), Refusal> {
+    transition_plan(state, context, id, |plan| {
+        plan.pause(false)?;
+        plan.detail = Some(why);
+        Ok(())
+    })
+}
+
 /// Starts an automatic rollback.
 ///
 /// Pauses the plan instead if the rollback would discard client writes. It also pauses if a node
@@ -168,11 +182,7 @@ pub(crate) fn begin_manual_rollback(
     });
     let manual = || (Class::ManualRollbackRequested, None);
     let (class, failure) = failed.map_or_else(manual, |(class, why)| (class, Some(why)));
-    let cause = RollbackCause {
-        scope: Scope::All,
-        class,
-        since_run_ms: state.run_ms(),
-    };
+    let cause = RollbackCause::all_nodes(class, state.run_ms());
     let why = failure.or_else(|| context.reason.map(str::to_owned));
     transition_plan(state, context, id, |plan| {
         plan.rollback(cause)?;

@@ -58,9 +58,15 @@ pub struct Query(BTreeMap<String, String>);
 pub fn json(status: StatusCode, body: &impl Serialize) -> Response<Body> {
     // Responses are plain data with string keys, so serialization cannot fail.
     let body = serde_json::to_vec(body).unwrap_or_default();
-    let mut response = Response::new(Body::from(body));
+    let mut response = typed_response(JSON, Body::from(body));
     *response.status_mut() = status;
-    let content_type = HeaderValue::from_static(JSON);
+    response
+}
+
+/// Builds a `200 OK` response with the given content type.
+pub(crate) fn typed_response(content_type: &'static str, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    let content_type = HeaderValue::from_static(content_type);
     response
         .headers_mut()
         .insert(header::CONTENT_TYPE, content_type);
@@ -277,9 +283,7 @@ pub fn plan_id(text: &str) -> Result<PlanId, Problem> {
     let is_hex = |part: &str| part.bytes().all(|byte| byte.is_ascii_hexdigit());
     if text.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && text.split('-').all(is_hex) {
         // `PlanId(0)` is a placeholder. The message is replaced below.
-        let mut unknown = Problem::from(
-            aegis_updates_core::state_machine::refusal::Refusal::UnknownPlan { plan: PlanId(0) },
-        );
+        let mut unknown = Problem::from(Refusal::UnknownPlan { plan: PlanId(0) });
         unknown.body.error = format!("plan {text} not found");
         return Err(unknown);
     }

@@ -14,7 +14,7 @@ use aegis_updates_core::base::limits::REASON_LENGTH_MAX;
 use aegis_updates_core::data::copy::CopyId;
 use aegis_updates_core::plans::gates::Gate;
 use axum::body::Body;
-use axum::http::{HeaderValue, Response, StatusCode, header};
+use axum::http::{Response, StatusCode};
 use utoipa::openapi::content::ContentBuilder;
 use utoipa::openapi::header::{Header, HeaderBuilder};
 use utoipa::openapi::path::{
@@ -26,6 +26,7 @@ use utoipa::openapi::schema::{ComponentsBuilder, Object, ObjectBuilder, Type};
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{InfoBuilder, OpenApi, OpenApiBuilder, Paths, RefOr, Required, Schema};
 
+use super::call::typed_response;
 use super::error;
 use super::route::{BYTES, EVENTS, JSON, Route, SchemaRef};
 use super::router::ROUTES;
@@ -58,12 +59,7 @@ pub async fn serve() -> Response<Body> {
     static DOCUMENT: OnceLock<String> = OnceLock::new();
     // The document is plain data with string keys, so serialization cannot fail.
     let document = DOCUMENT.get_or_init(|| document().to_json().unwrap_or_default());
-    let mut response = Response::new(Body::from(document.as_str()));
-    let content_type = HeaderValue::from_static(JSON);
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, content_type);
-    response
+    typed_response(JSON, Body::from(document.as_str()))
 }
 
 pub fn document() -> OpenApi {

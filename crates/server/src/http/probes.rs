@@ -12,9 +12,10 @@ use aegis_updates_core::access::principal::Role;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+use axum::http::{HeaderMap, Response, StatusCode, header};
 use axum::routing::get;
 
+use super::call::typed_response;
 use super::error::Problem;
 use super::error_kind::Kind;
 use super::middleware::auth;
@@ -147,12 +148,7 @@ impl Probes {
                 metrics::PROMETHEUS_CONTENT_TYPE,
             )
         };
-        let mut response = Response::new(Body::from(text));
-        let content_type = HeaderValue::from_static(content_type);
-        response
-            .headers_mut()
-            .insert(header::CONTENT_TYPE, content_type);
-        Ok(response)
+        Ok(typed_response(content_type, Body::from(text)))
     }
 }
 

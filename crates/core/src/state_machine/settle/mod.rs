@@ -17,7 +17,9 @@ use super::apply::Context;
 use super::commands::access::replace_admin;
 use super::refusal::Refusal;
 use super::state::State;
-use super::transitions::{begin_automatic_rollback, mark_failed, transition_node, transition_plan};
+use super::transitions::{
+    begin_automatic_rollback, mark_failed, pause_plan, transition_node, transition_plan,
+};
 use super::{
     data_checks, preconditions, quarantine, removed_nodes, rollback_preference, snapshots,
     statements,
@@ -114,13 +116,9 @@ fn stop_if_quarantined(
         return transition_plan(state, context, plan.id, |plan| plan.fail(why));
     }
     if rollback_preference::is_manual(state, plan) {
-        return pause(state, context, plan.id, why);
+        return pause_plan(state, context, plan.id, why);
     }
-    let cause = RollbackCause {
-        scope: Scope::All,
-        class,
-        since_run_ms: state.run_ms(),
-    };
+    let cause = RollbackCause::all_nodes(class, state.run_ms());
     begin_automatic_rollback(state, context, plan.id, cause, why)
 }
 
@@ -258,7 +256,7 @@ fn handle_node_failures(
         && !plan.strategy.hard_fork
         && Spread::around(&name, plan, state.nodes.values()) != Spread::Local;
     if is_cluster_wide && plan.status == Status::InProgress {
-        return pause(state, context, plan.id, why);
+        return pause_plan(state, context, plan.id, why);
     }
     let cause = match plan.strategy.on_node_failure {
         OnNodeFailure::RollbackAll => cause(Scope::All),
@@ -266,7 +264,7 @@ fn handle_node_failures(
             failed.into_iter().map(|(name, _, _)| name).collect(),
         )),
         OnNodeFailure::Pause if plan.status == Status::InProgress => {
-            return pause(state, context, plan.id, why);
+            return pause_plan(state, context, plan.id, why);
         }
         // Replace the pause reason, which still says that the canaries are healthy.
         OnNodeFailure::Pause if plan.canary == Canary::AwaitingOperator => {
@@ -285,20 +283,6 @@ fn handle_node_failures(
         return Ok(());
     }
     begin_automatic_rollback(state, context, plan.id, cause, why)
-}
-
-fn pause(
-    state: &mut State,
-    context: &mut Context<'_>,
-    id: PlanId,
-    why: String,
-) -> Result<(), Refusal> {
-    transition_plan(state, context, id, |plan| {
-        // `false`: quorum was not lost.
-        plan.pause(false)?;
-        plan.detail = Some(why);
-        Ok(())
-    })
 }
 
 /// Rolls back a hard fork that is paused or cancelled while nodes are mid-update.
@@ -324,11 +308,7 @@ fn roll_back_interrupted_hard_fork(
     if !(plan.strategy.hard_fork && plan.is_update() && is_stopped && is_mid_update()) {
         return Ok(());
     }
-    let cause = RollbackCause {
-        scope: Scope::All,
-        class: Class::ManualRollbackRequested,
-        since_run_ms: state.run_ms(),
-    };
+    let cause = RollbackCause::all_nodes(Class::ManualRollbackRequested, state.run_ms());
     let why = plan
         .detail
         .clone()
@@ -454,13 +434,9 @@ fn pause_after_canaries(
         nodes => state.stored_text().canaries_healthy(format_names(nodes)),
     };
     let detail = statements::take_pause(state, plan)?.unwrap_or(detail);
-    transition_plan(state, context, plan.id, |plan| {
-        // `false`: quorum was not lost.
-        plan.pause(false)?;
-        plan.canary = Canary::AwaitingOperator;
-        plan.detail = Some(detail);
-        Ok(())
-    })
+    pause_plan(state, context, plan.id, detail)?;
+    state.plan_mut(plan.id)?.canary = Canary::AwaitingOperator;
+    Ok(())
 }
 
 /// Pauses the plan after a node on which clients' statements fail more often, even the last one.
@@ -475,7 +451,7 @@ fn pause_for_statements(
         return Ok(());
     }
     match statements::take_pause(state, plan)? {
-        Some(why) => pause(state, context, plan.id, why),
+        Some(why) => pause_plan(state, context, plan.id, why),
         None => Ok(()),
     }
 }

@@ -13,11 +13,11 @@ use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::journal::record::Record;
 use aegis_updates_core::state_machine::state::JournalHead;
 use axum::body::Body;
-use axum::http::{HeaderValue, Response, header};
+use axum::http::Response;
 use futures_util::stream::{self, Stream, TryStreamExt as _};
 
 use crate::control::service::JournalError;
-use crate::http::call::Call;
+use crate::http::call::{Call, typed_response};
 use crate::http::error::Problem;
 use crate::http::middleware::{auth, freshness};
 use crate::http::route::{Respond, ResponseSpec, SchemaRef, routes};
@@ -45,12 +45,7 @@ impl Respond for Lines {
     }
 
     fn respond(self) -> Response<Body> {
-        let mut response = Response::new(self.0);
-        let content_type = HeaderValue::from_static(NDJSON);
-        response
-            .headers_mut()
-            .insert(header::CONTENT_TYPE, content_type);
-        response
+        typed_response(NDJSON, self.0)
     }
 }
 

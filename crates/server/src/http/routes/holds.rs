@@ -45,27 +45,15 @@ async fn hold(call: Call, body: HoldRequest) -> Result<WriteOutcome, Problem> {
 
 /// Releases the caller's own hold, or every hold if `all` is set.
 async fn release(call: Call, body: ReleaseHoldRequest) -> Result<WriteOutcome, Problem> {
-    let (all, holder_name) = (body.all, None);
-    Ok(call
-        .submit(ReleaseHold {
-            all,
-            holder: holder_name,
-        })
-        .await?
-        .into())
+    let (all, holder) = (body.all, None);
+    Ok(call.submit(ReleaseHold { all, holder }).await?.into())
 }
 
 /// Releases one operator's hold. Succeeds without a change if that hold does not exist, even if
 /// other holds do.
 async fn release_one(call: Call) -> Result<WriteOutcome, Problem> {
-    let holder_name = Some(truncate_input(call.param("hold")));
-    match call
-        .submit(ReleaseHold {
-            all: false,
-            holder: holder_name,
-        })
-        .await
-    {
+    let holder = Some(truncate_input(call.param("hold")));
+    match call.submit(ReleaseHold { all: false, holder }).await {
         Err(problem) if problem.body.code == "held_by_others" => {
             Ok(WriteOutcome { changed: false })
         }

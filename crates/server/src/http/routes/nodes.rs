@@ -181,10 +181,8 @@ async fn mark_down(call: Call) -> Result<WriteOutcome, Problem> {
     require_reason(&call, "mark a host down")?;
     // The leader overwrites this, because only it knows whether the host is reachable.
     let is_reachable = true;
-    Ok(call
-        .submit(MarkNodeDown { node, is_reachable })
-        .await?
-        .into())
+    let command = MarkNodeDown { node, is_reachable };
+    Ok(call.submit(command).await?.into())
 }
 
 async fn mark_up(call: Call) -> Result<WriteOutcome, Problem> {

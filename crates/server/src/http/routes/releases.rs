@@ -217,10 +217,8 @@ async fn trust(call: Call, body: TrustRepository) -> Result<WriteOutcome, Proble
         metadata: verified.metadata,
         ..repository
     };
-    Ok(call
-        .submit(commands::TrustRepository { repository })
-        .await?
-        .into())
+    let command = commands::TrustRepository { repository };
+    Ok(call.submit(command).await?.into())
 }
 
 /// Imports metadata into a cluster that cannot reach its repository. It is verified like downloaded

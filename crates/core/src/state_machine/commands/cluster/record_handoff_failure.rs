@@ -12,7 +12,7 @@ use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
-use crate::state_machine::transitions::transition_plan;
+use crate::state_machine::transitions::pause_plan;
 
 /// The leader's report of one failed attempt.
 ///
@@ -52,12 +52,7 @@ impl Apply for RecordHandoffFailure {
                 .filter(should_pause)
                 .map(|plan| plan.id);
             for id in plans_to_pause.collect::<Vec<_>>() {
-                transition_plan(state, context, id, |plan| {
-                    let quorum_lost = false;
-                    plan.pause(quorum_lost)?;
-                    plan.detail = Some(text.handoff_failed());
-                    Ok(())
-                })?;
+                pause_plan(state, context, id, text.handoff_failed())?;
             }
         }
         Ok(Reply::Done)

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::failure::Class;
 use crate::base::ids::PlanId;
 use crate::base::text::format_names;
-use crate::plans::plan::{Plan, RollbackCause, Scope, Status};
+use crate::plans::plan::{Plan, RollbackCause, Status};
 use crate::plans::progress::{self, Progress};
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
@@ -19,7 +19,7 @@ use crate::state_machine::hold_gates;
 use crate::state_machine::quorum_loss::check_commit_gap;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
-use crate::state_machine::transitions::{begin_automatic_rollback, transition_plan};
+use crate::state_machine::transitions::{begin_automatic_rollback, pause_plan, transition_plan};
 
 /// Committed every second while a deadline is pending, and every minute otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,11 +71,7 @@ fn enforce_deadlines(
         .rollback_notice_until_run_ms
         .is_some_and(|until| run_ms >= until)
     {
-        let cause = RollbackCause {
-            scope: Scope::All,
-            class: Class::QuorumLost,
-            since_run_ms: run_ms,
-        };
+        let cause = RollbackCause::all_nodes(Class::QuorumLost, run_ms);
         let why = plan.detail.clone().unwrap_or_default();
         return begin_automatic_rollback(state, context, id, cause, why);
     }
@@ -100,12 +96,8 @@ fn enforce_deadlines(
         }
         Status::InProgress => {
             if run_ms.saturating_sub(plan.progressed_run_ms) > plan.strategy.progress_deadline.0 {
-                return transition_plan(state, context, id, |plan| {
-                    // `false`: quorum was not lost.
-                    plan.pause(false)?;
-                    plan.detail = Some("no node made progress within progress_deadline".to_owned());
-                    Ok(())
-                });
+                let why = "no node made progress within progress_deadline".to_owned();
+                return pause_plan(state, context, id, why);
             }
             Ok(())
         }

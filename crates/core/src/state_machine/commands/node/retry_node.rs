@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{NodeName, PlanId};
 use crate::fleet::intent::{Goal, Intent};
-use crate::plans::plan::{Direction, Status};
 use crate::plans::progress;
 use crate::plans::spec::Kind;
 use crate::state_machine::apply::Context;
@@ -34,14 +33,7 @@ impl Apply for RetryNode {
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let (id, name) = (self.plan, &self.node);
         let plan = state.plan(id)?;
-        if !matches!(
-            plan.status,
-            Status::InProgress
-                | Status::Paused {
-                    direction: Direction::Forward,
-                    ..
-                }
-        ) {
+        if !plan.status.is_rolling_forward() {
             return Err(wrong_status(id, &plan.status, "retry a node"));
         }
         let progress = progress(state, id, name)?;

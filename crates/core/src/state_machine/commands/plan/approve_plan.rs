@@ -19,6 +19,7 @@ use crate::state_machine::approvals;
 use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::transitions::wrong_status;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApprovePlan {
@@ -41,11 +42,7 @@ impl Apply for ApprovePlan {
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let plan = state.plan(self.plan)?;
         if plan.status != Status::Pending {
-            return Err(Refusal::WrongStatus {
-                plan: plan.id,
-                status: plan.status.name().to_owned(),
-                event: "be approved".to_owned(),
-            });
+            return Err(wrong_status(plan.id, &plan.status, "be approved"));
         }
         if plan.revision != self.revision {
             return Err(Refusal::RevisionMismatch {

@@ -18,6 +18,7 @@ use crate::state_machine::plan_start::{
 };
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::transitions::wrong_status;
 use crate::state_machine::validation::check_request;
 use crate::state_machine::{approvals, no_return, preconditions, restart};
 
@@ -61,11 +62,7 @@ impl Apply for ExecutePlan {
             return Ok(Reply::Unchanged);
         }
         if plan.status != Status::Pending {
-            return Err(Refusal::WrongStatus {
-                plan: id,
-                status: plan.status.name().to_owned(),
-                event: "be executed".to_owned(),
-            });
+            return Err(wrong_status(id, &plan.status, "be executed"));
         }
         if has_expired(&plan, state.head.clock.wall_ms) {
             return Err(Refusal::WrongStatus {
