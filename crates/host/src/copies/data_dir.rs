@@ -123,16 +123,12 @@ impl DataDir {
 
     /// Opens a file for reading. It does not wait for a writer if the file has become a pipe.
     pub fn open_file(&self, entry: &Path) -> Result<File, Error> {
-        let flags = OFlags::NONBLOCK.bits().cast_signed();
         self.run("open", entry, |path| {
-            let file = OpenOptions::new()
-                .read(true)
-                .custom_flags(flags)
-                .open(path)?;
-            let is_file = file.metadata()?.is_file();
-            is_file
-                .then_some(file)
-                .ok_or_else(|| io::Error::other("it is not a regular file"))
+            let file = open_nonblocking(path)?;
+            if !file.metadata()?.is_file() {
+                return Err(io::Error::other("it is not a regular file"));
+            }
+            Ok(file)
         })
     }
 
@@ -289,6 +285,12 @@ impl DataDir {
 /// Returns a path that leads to an open directory, even if that is renamed or replaced.
 pub(super) fn path_of(directory: &File) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}/.", directory.as_raw_fd()))
+}
+
+/// Opens a file for reading, without waiting for a writer if it is a pipe.
+pub(crate) fn open_nonblocking(path: impl AsRef<Path>) -> io::Result<File> {
+    let flags = OFlags::NONBLOCK.bits().cast_signed();
+    OpenOptions::new().read(true).custom_flags(flags).open(path)
 }
 
 pub(super) fn open_directory(path: &Path) -> io::Result<File> {

@@ -5,7 +5,7 @@
 //! functions here block.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, Metadata};
+use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
@@ -134,23 +134,18 @@ impl Walk<'_> {
         }
         let live = self.live.inspect(entry)?;
         if saved.is_dir() {
-            self.visit_directory(entry, &path, live, link.is_some())
+            self.visit_directory(entry, live.is_some_and(|it| it.is_dir()), link.is_some())
         } else if saved.is_file() {
-            self.visit_file(entry, &path, live, link.is_some())
+            self.visit_file(entry, live.is_some(), link.is_some())
         } else {
             Ok(())
         }
     }
 
-    fn visit_directory(
-        &mut self,
-        entry: &Path,
-        saved: &Path,
-        live: Option<Metadata>,
-        is_link: bool,
-    ) -> Result<(), Error> {
-        let mut exists = live.as_ref().is_some_and(Metadata::is_dir);
-        if !exists && self.differs(entry) {
+    fn visit_directory(&mut self, entry: &Path, is_live: bool, is_link: bool) -> Result<(), Error> {
+        let saved = &self.saved.directory.join(entry);
+        let creates = !is_live && self.differs(entry);
+        if creates {
             let source = open_directory(saved).map_err(io_context("open", saved))?;
             self.live.run("create", entry, |path| {
                 let path = resolve(path, is_link)?;
@@ -158,26 +153,18 @@ impl Walk<'_> {
                 fs::create_dir_all(&path)?;
                 copy_attributes(&source, &open_directory(&path)?)
             })?;
-            exists = true;
         }
-        self.visit_children(entry, true, exists)
+        self.visit_children(entry, true, is_live || creates)
     }
 
-    fn visit_file(
-        &mut self,
-        entry: &Path,
-        saved: &Path,
-        live: Option<Metadata>,
-        is_link: bool,
-    ) -> Result<(), Error> {
+    fn visit_file(&mut self, entry: &Path, is_live: bool, is_link: bool) -> Result<(), Error> {
+        let saved = &self.saved.directory.join(entry);
         let open_saved = || File::open(saved).map_err(io_context("open", saved));
         // A live file that cannot be opened, for example after a change of its mode, differs.
-        let live = live.and_then(|_| self.live.open_file(entry).ok());
-        let is_equal = match live {
-            Some(live) => {
-                has_equal_content(open_saved()?, live).map_err(io_context("compare", saved))?
-            }
-            None => false,
+        let is_equal = if is_live && let Ok(live) = self.live.open_file(entry) {
+            has_equal_content(open_saved()?, live).map_err(io_context("compare", saved))?
+        } else {
+            false
         };
         if is_equal || !self.differs(entry) {
             return Ok(());

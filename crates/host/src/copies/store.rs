@@ -298,10 +298,8 @@ impl Store {
     }
 
     pub fn remove_scratch(&self) -> Result<(), Error> {
-        for path in self
-            .roots()
-            .flat_map(|it| [it.join(SCRATCH), it.join(EXPORT)])
-        {
+        let leftovers = |root: PathBuf| [root.join(SCRATCH), root.join(EXPORT)];
+        for path in self.roots().flat_map(leftovers) {
             remove(&path).map_err(|error| self.named(io_context("remove", &path)(error)))?;
         }
         Ok(())
@@ -356,13 +354,12 @@ fn describe(id: CopyId, path: &Path) -> Result<CopyInfo, Error> {
         }
     };
     // The manifest is written last, and nothing changes the directory afterwards.
+    let modified_ms = metadata.mtime() * 1000 + metadata.mtime_nsec() / 1_000_000;
     Ok(CopyInfo {
         id,
         kind,
         binary,
-        created_unix_ms: (metadata.mtime() * 1000 + metadata.mtime_nsec() / 1_000_000)
-            .try_into()
-            .unwrap_or(0),
+        created_unix_ms: modified_ms.try_into().unwrap_or(0),
         bytes,
     })
 }

@@ -57,10 +57,7 @@ impl Scope {
         let entries = data_entries(directory, Path::new("")).unwrap_or_default();
         !entries.is_empty()
             && !entries.iter().any(|it| self.contains(it))
-            && directory
-                .join(COLD_TIER)
-                .try_exists()
-                .is_ok_and(|exists| !exists)
+            && matches!(directory.join(COLD_TIER).try_exists(), Ok(false))
     }
 
     /// Lists the files of a data directory. In a copy, `follows_links` must be false: it is read as

@@ -48,10 +48,7 @@ impl Confinement {
         let mounts = process.and_then(|process| process.mountinfo());
         for mount in mounts.into_iter().flatten() {
             let path = mount.mount_point;
-            if ["/proc", "/sys", "/dev"]
-                .iter()
-                .any(|it| path.starts_with(it))
-            {
+            if path.starts_with("/proc") || path.starts_with("/sys") || path.starts_with("/dev") {
                 continue;
             }
             // A later mount hides an earlier one at the same place.
@@ -76,8 +73,7 @@ impl Confinement {
             let _ = run_tool(tool_command("mount").arg("--rbind").args([path, path])).await;
         }
         for path in self.read_only.iter().filter(|path| path.is_dir()) {
-            let options = ["-o", "remount,bind,ro"];
-            let _ = run_tool(tool_command("mount").args(options).arg(path)).await;
+            let _ = run_mount(&["-o", "remount,bind,ro"], path).await;
         }
     }
 }
@@ -94,14 +90,8 @@ pub fn unshare() -> Command {
     if !geteuid().is_root() {
         command.arg("--map-root-user");
     }
-    command.args([
-        "--mount",
-        "--net",
-        "--ipc",
-        "--pid",
-        "--fork",
-        "--kill-child",
-    ]);
+    command.args(["--mount", "--net", "--ipc", "--pid"]);
+    command.args(["--fork", "--kill-child"]);
     command
 }
 
@@ -126,7 +116,7 @@ pub async fn isolate(
     if !is_empty {
         mount_scratch(data_dir, owner, confinement).await?;
     }
-    run_tool(tool_command("mount").args(["-t", "tmpfs", "tmpfs", PRIVATE_TMPFS])).await?;
+    run_mount(&["-t", "tmpfs", "tmpfs"], Path::new(PRIVATE_TMPFS)).await?;
     if is_empty {
         as_user(owner, || fs::create_dir(data_dir)).map_err(io_context("create", data_dir))?;
     }
@@ -135,6 +125,10 @@ pub async fn isolate(
         set.map_err(|errno| Unknown::unavailable(format!("cannot drop privileges: {errno}")))?;
     }
     Ok(())
+}
+
+async fn run_mount(options: &[&str], target: &Path) -> Result<(), Unknown> {
+    run_tool(tool_command("mount").args(options).arg(target)).await
 }
 
 /// Mounts the scratch copy over the data directory.
@@ -149,8 +143,7 @@ async fn mount_scratch(
     // and replaces that one for the service. Do the same.
     let is_closed = |path: &&Path| as_user(owner, || fs::metadata(path.join("."))).is_err();
     if let Some(closed) = resolved.ancestors().skip(1).filter(is_closed).last() {
-        let options = ["-t", "tmpfs", "-o", "mode=755", "tmpfs"];
-        run_tool(tool_command("mount").args(options).arg(closed)).await?;
+        run_mount(&["-t", "tmpfs", "-o", "mode=755", "tmpfs"], closed).await?;
         files::create_public_dirs(&resolved).map_err(io_context("create", &resolved))?;
     }
     // The relative path cannot be redirected by renaming the store.
@@ -159,8 +152,7 @@ async fn mount_scratch(
     mount.args(["--no-canonicalize", "--bind", SCRATCH]);
     run_tool(mount.arg(&resolved)).await?;
     if !confinement.read_only.is_empty() {
-        let options = ["-o", "remount,bind,rw"];
-        run_tool(tool_command("mount").args(options).arg(&resolved)).await?;
+        run_mount(&["-o", "remount,bind,rw"], &resolved).await?;
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, SystemTime};
@@ -17,7 +17,7 @@ use aegis_updates_core::data::facts::{Conversion, Files, TrialOutcome};
 use aegis_updates_core::data::reading::{Reading, TrialRun};
 use aegis_updates_core::data::unknown::Unknown;
 use anyhow::{Context as _, anyhow, bail};
-use rustix::fs::{Access, OFlags};
+use rustix::fs::Access;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
@@ -31,8 +31,8 @@ use super::tools::{describe_failure, run_tool, tool_command};
 use crate::adapter::Adapter;
 use crate::adapter::aegis::count::{Context, KnownItems, Server};
 use crate::adapter::aegis::survey::Survey;
-use crate::copies::DataDir;
 use crate::copies::room::reserve_scratch;
+use crate::copies::{DataDir, open_nonblocking};
 use crate::installation::install::Install;
 use crate::process::launch::Launch;
 use crate::storage::guarded;
@@ -82,11 +82,7 @@ pub struct Step {
 
 impl Step {
     fn open_release(&self) -> io::Result<File> {
-        let flags = OFlags::NONBLOCK.bits().cast_signed();
-        let file = File::options()
-            .read(true)
-            .custom_flags(flags)
-            .open(guarded::pin(&self.release, Access::READ_OK)?)?;
+        let file = open_nonblocking(guarded::pin(&self.release, Access::READ_OK)?)?;
         let kind = file.metadata()?.file_type();
         let file = (kind.is_file() || kind.is_dir()).then_some(file);
         file.ok_or_else(|| io::Error::other("it is not a regular file"))
@@ -260,9 +256,8 @@ async fn run_steps(
                 }
             }
             if let Some(job) = &trial.conversion {
-                reading.contents = conversion::export(job, adapter, &data, &data)
-                    .await?
-                    .contents;
+                let exported = conversion::export(job, adapter, &data, &data).await?;
+                reading.contents = exported.contents;
             }
             Ok(reading)
         };

@@ -22,8 +22,7 @@ use super::state::State;
 use crate::adapter::aegis::Aegis;
 use crate::adapter::aegis::shield::Shield;
 use crate::adapter::aegis::vault::{self, Secrets, TRANSIT_KEYS, VAULT_MODEL};
-use crate::process::{ProcessIdentity, proc};
-use crate::storage::files::io_failure;
+use crate::process::ProcessIdentity;
 use crate::storage::files::{self, run_blocking};
 use crate::storage::json_file;
 use crate::system::boot_clock;
@@ -66,10 +65,9 @@ fn current_boot() -> Option<Digest> {
 impl Session<'_> {
     pub(super) async fn memory_state(&self) -> Result<MemoryState, Unknown> {
         let run = self.running.and_then(|it| {
-            let age_ms = boot_clock::now_ms().saturating_sub(proc::start_ms(it.pid)?);
             Some(Run {
                 id: (it.pid, it.start_ticks),
-                started_unix_ms: unix_ms().saturating_sub(age_ms),
+                started_unix_ms: self.started_unix_ms()?,
                 boot: current_boot(),
             })
         });
@@ -147,9 +145,7 @@ impl Session<'_> {
             self.remove_export().await?;
         } else {
             let [path, _] = paths(&self.protector.helper);
-            run_blocking(move || json_file::write(&path, &carried))
-                .await
-                .map_err(io_failure)?;
+            run_blocking(move || json_file::write(&path, &carried)).await?;
         }
         Ok(Exported {
             export,
@@ -160,10 +156,8 @@ impl Session<'_> {
 
     pub(super) async fn import_memory(&self, mut parts: Export) -> Result<Export, Unknown> {
         tracing::info!("importing what a restart forgot");
-        let (aegis, carried) = (
-            self.protector.adapter.as_aegis()?,
-            self.read_export().await?,
-        );
+        let aegis = self.protector.adapter.as_aegis()?;
+        let carried = self.read_export().await?;
         let mut imported = Ok(());
         if parts.secrets > 0 {
             imported = aegis.import_secrets(&carried.secrets).await;
@@ -191,12 +185,8 @@ impl Session<'_> {
 
     pub(super) async fn remove_export(&self) -> Result<(), Unknown> {
         let paths = paths(&self.protector.helper);
-        let remove = move || {
-            paths
-                .iter()
-                .try_for_each(|path| files::remove_durably(path))
-        };
-        run_blocking(remove).await.map_err(io_failure)
+        let remove = move || paths.iter().try_for_each(|it| files::remove_durably(it));
+        Ok(run_blocking(remove).await?)
     }
 
     /// A missing or damaged file counts as empty, which the import reports as a loss.
@@ -204,7 +194,7 @@ impl Session<'_> {
         let [path, _] = paths(&self.protector.helper);
         match run_blocking(move || json_file::read(&path)).await {
             Ok(carried) => Ok(carried.unwrap_or_default()),
-            Err(error) if error.source.raw_os_error().is_some() => Err(io_failure(error)),
+            Err(error) if error.source.raw_os_error().is_some() => Err(error.into()),
             // The parser's message could quote a secret.
             Err(error) => {
                 tracing::error!(path = %error.path.display(), "the export is damaged");
@@ -239,26 +229,21 @@ async fn read_vault(aegis: &Aegis, mode: ExportMode) -> Result<(Secrets, Vec<Los
             aegis.read_secrets(usize::MAX).await
         }
     };
-    let (secrets, left) = match secrets {
+    let lost = |amount| vec![Loss::new(VAULT_MODEL, amount)];
+    match secrets {
+        Ok(secrets) if status.transit_key_count == 0 => Ok((secrets, Vec::new())),
         Ok(secrets) => {
-            let (missing, items) = (status.transit_key_count, vec![TRANSIT_KEYS.to_owned()]);
-            (
-                secrets,
-                (missing > 0).then_some(Amount::Records {
-                    missing,
-                    total,
-                    items,
-                    is_unsaved: false,
-                }),
-            )
+            let keys = Amount::Records {
+                missing: status.transit_key_count,
+                total,
+                items: vec![TRANSIT_KEYS.to_owned()],
+                is_unsaved: false,
+            };
+            Ok((secrets, lost(keys)))
         }
-        Err(why) if why.is_interruption() => return Err(why),
-        Err(why) => (Secrets::default(), Some(Amount::NotServed { total, why })),
-    };
-    Ok((
-        secrets,
-        Vec::from_iter(left.map(|it| Loss::new(VAULT_MODEL, it))),
-    ))
+        Err(why) if why.is_interruption() => Err(why),
+        Err(why) => Ok((Secrets::default(), lost(Amount::NotServed { total, why }))),
+    }
 }
 
 /// Reads only metadata, and fails at a link, which only the database's user may follow.

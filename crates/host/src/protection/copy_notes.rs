@@ -27,11 +27,8 @@ impl fmt::Display for Removed {
             bytes += name.len() + 2;
             bytes <= NAMES_BYTES_MAX
         }));
-        write!(
-            f,
-            "the restore removed what its copy lacks: {}",
-            names.join(", ")
-        )?;
+        let listed = names.join(", ");
+        write!(f, "the restore removed what its copy lacks: {listed}")?;
         match self.0.len() - names.len() {
             0 => Ok(()),
             more => write!(f, " and {more} more, which the daemon's log names"),

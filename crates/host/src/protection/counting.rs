@@ -76,11 +76,9 @@ impl Session<'_> {
             sleep(RETRY_PAUSE).await;
         }
         // Each start creates this user again, so even a database without files does not lose it.
-        let launch = self
-            .state
-            .last_launch()
-            .filter(|_| self.location().is_none());
-        if launch.is_some_and(|it| it.environment.contains_key("AEGIS_ADMIN_USERNAME"))
+        let launch = self.state.last_launch();
+        if self.location().is_none()
+            && launch.is_some_and(|it| it.environment.contains_key("AEGIS_ADMIN_USERNAME"))
             && let Some(Count::Exact(users)) = reading.models.get_mut("users")
         {
             users.values_mut().for_each(|it| *it = it.saturating_sub(1));
@@ -99,17 +97,12 @@ impl Session<'_> {
 
     pub(super) fn known_items(&self) -> KnownItems {
         let records = &self.state.records;
-        let origin = records
-            .restart
-            .as_ref()
-            .and_then(|it| it.origin.reading.as_ref());
-        let restores = records.restart.iter().flat_map(|it| &it.restores);
+        let restart = records.restart.as_ref();
+        let origin = restart.and_then(|it| Some(&it.origin.reading.as_ref()?.0));
+        let restores = restart.into_iter().flat_map(|it| &it.restores);
         let restored = restores.flat_map(|it| &it.expected);
         let mut known = KnownItems::default();
-        for reading in restored
-            .chain(origin.map(|it| &it.0))
-            .chain(&records.last_reading)
-        {
+        for reading in restored.chain(origin).chain(&records.last_reading) {
             known.add(reading);
         }
         known
@@ -133,7 +126,8 @@ impl Session<'_> {
     }
 
     async fn count_once(&self) -> Result<(Reading, Survey), Unknown> {
-        let (cache, version) = (&self.protector.memory.graph_count, self.graph_version());
+        let (adapter, cache) = (&self.protector.adapter, &self.protector.memory.graph_count);
+        let version = self.graph_version();
         let graph = cache
             .borrow()
             .as_ref()
@@ -145,11 +139,7 @@ impl Session<'_> {
             graph,
             unix_ms: unix_ms(),
         };
-        let (reading, survey) = self
-            .protector
-            .adapter
-            .count(&context, self.survey())
-            .await?;
+        let (reading, survey) = adapter.count(&context, self.survey()).await?;
         let items = reading
             .items(GRAPH.name)
             .filter(|_| survey.is_graph_writable());
@@ -161,19 +151,21 @@ impl Session<'_> {
     /// Returns `None` if the file is missing, or if the daemon's sandbox hides it.
     fn graph_version(&self) -> Option<GraphVersion> {
         let file = fs::metadata(self.location()?.path.join(GRAPH.file())).ok()?;
-        Some((
-            self.running.filter(|it| it.is_running())?,
-            file.len(),
-            file.modified().ok()?,
-        ))
+        let process = self.running.filter(|it| it.is_running())?;
+        Some((process, file.len(), file.modified().ok()?))
+    }
+
+    /// Returns when the database's process started.
+    pub(super) fn started_unix_ms(&self) -> Option<u64> {
+        let start_ms = proc::start_ms(self.running?.pid)?;
+        let age_ms = boot_clock::now_ms().saturating_sub(start_ms);
+        Some(unix_ms().saturating_sub(age_ms))
     }
 
     fn server(&self) -> Server {
-        let start_ms = self.running.and_then(|it| proc::start_ms(it.pid));
-        let age_ms = start_ms.map_or(0, |it| boot_clock::now_ms().saturating_sub(it));
         let restart = self.state.records.restart.as_ref();
         Server::Live {
-            started_unix_ms: unix_ms().saturating_sub(age_ms),
+            started_unix_ms: self.started_unix_ms().unwrap_or_else(unix_ms),
             has_copy: restart.is_some_and(|it| it.started.is_some() && it.origin.copy.is_some()),
         }
     }
@@ -212,10 +204,8 @@ impl Session<'_> {
             forgotten.retain(|kind| kind != OLD_SECRETS);
         }
         let forgotten = (!forgotten.is_empty()).then_some(Finding::Forgotten(forgotten));
-        forgotten
-            .into_iter()
-            .chain(find_unclaimed(survey))
-            .collect()
+        let unclaimed = find_unclaimed(survey);
+        forgotten.into_iter().chain(unclaimed).collect()
     }
 }
 

@@ -19,7 +19,7 @@ use crate::copies::Store;
 use crate::helper::file_jobs::{FileJob, Location};
 use crate::helper::tools::describe_failure;
 use crate::helper::{Job, JobDocument, owner_prefix, read, write};
-use crate::storage::files::{io_context, io_failure, run_blocking};
+use crate::storage::files::{io_context, run_blocking};
 use crate::storage::{files, json_file};
 
 /// How often a job on files is run if its process dies. Each is safe to repeat.
@@ -69,16 +69,13 @@ impl Helper {
             let output = command.stderr(Stdio::piped()).output().await;
             let output = output.map_err(cannot_start)?;
             let result = json_file::read::<JobDocument<_>>(&file.0.with_extension("result"));
+            if let Some(result) = result? {
+                return result.content;
+            }
             attempts_left -= 1;
-            match result.map_err(io_failure)? {
-                Some(result) => return result.content,
-                None if attempts_left > 0 => {}
-                None => {
-                    return Err(Unknown::failed(describe_failure(
-                        "the helper process",
-                        &output,
-                    )));
-                }
+            if attempts_left == 0 {
+                let why = describe_failure("the helper process", &output);
+                return Err(Unknown::failed(why));
             }
         }
     }
@@ -94,10 +91,8 @@ impl Helper {
         let listed = run_blocking(move || {
             let store = Store::open(&path).ok();
             let store = store.filter(|store| store.unfinished_restore().is_none())?;
-            store
-                .list()
-                .ok()
-                .filter(|it| is_known_empty || !it.is_empty())
+            let copies = store.list().ok()?;
+            (is_known_empty || !copies.is_empty()).then_some(copies)
         });
         match listed.await {
             Some(copies) => Ok(copies),
@@ -126,7 +121,7 @@ impl Helper {
                 continue;
             }
             let job = read(&path);
-            files::remove_durably(&path).map_err(io_failure)?;
+            files::remove_durably(&path)?;
             if let Ok(Job::Trial(trial)) = job {
                 self.tidy_store(trial.location);
             }
@@ -144,7 +139,7 @@ impl Helper {
     }
 
     /// Writes a job to a new file, and returns its path.
-    async fn write_job(&self, job: Job) -> Result<PathBuf, Unknown> {
+    async fn write_job(&self, job: Job) -> Result<PathBuf, files::Error> {
         let helper = self.clone();
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -159,7 +154,6 @@ impl Helper {
             Ok(path)
         })
         .await
-        .map_err(io_failure)
     }
 
     /// Builds the command line: `wrapper` (such as `systemd-run`), the helper and the job file.

@@ -253,9 +253,7 @@ impl Protector {
     /// files have to be copied or restored first. If that is unknown, it must.
     pub async fn delays_start_of(&self, binary: Digest) -> bool {
         let state = state::State::load(&self.helper).await;
-        state
-            .ok()
-            .is_none_or(|it| it.records.delays_start_of(binary))
+        state.map_or(true, |it| it.records.delays_start_of(binary))
     }
 
     /// Copies and restores data while the database is down. `copy` is the copy that `--back-up-data`
@@ -276,16 +274,11 @@ impl Protector {
             return Ok(procedure::before_start(&mut session, binary, purpose).await?);
         };
         let id = CopyId::whole_directory(copy.plan, copy.binary);
-        let prepare = procedure::before_start(
-            &mut session,
-            binary,
-            Purpose::BackedUpUpdate(&id, copy.binary),
-        );
-        let why = format!(
-            "copying the data directory timed out after {}",
-            copy.timeout
-        );
-        let prepared = timeout(copy.timeout.as_duration(), prepare).await;
+        let purpose = Purpose::BackedUpUpdate(&id, copy.binary);
+        let prepare = procedure::before_start(&mut session, binary, purpose);
+        let limit = copy.timeout;
+        let why = format!("copying the data directory timed out after {limit}");
+        let prepared = timeout(limit.as_duration(), prepare).await;
         Ok(prepared.map_err(|_| Hold::Failed(Unknown::failed(why)))??)
     }
 

@@ -47,7 +47,7 @@ impl Session<'_> {
         }
         self.state.replicates = protector.replicates(self.state.replicates).await;
         self.persist().await?;
-        let local = local_settings(&protector.address, self.state.last_launch()).await?;
+        let mut settings = local_settings(&protector.address, self.state.last_launch()).await?;
         let members = protector.link.peers().into_iter().map(|peer| peer.address);
         let names: BTreeSet<String> = self
             .replication_targets()
@@ -56,35 +56,27 @@ impl Session<'_> {
             .filter(|peer| self.state.replicates && !peer.is_empty())
             .collect();
         let resolved = join_all(names.iter().map(|name| resolve(name))).await;
-        let mut peers: BTreeSet<_> = resolved.iter().flatten().map(SocketAddr::ip).collect();
-        if peers.is_empty() && !names.is_empty() {
+        settings.peers = resolved.iter().flatten().map(SocketAddr::ip).collect();
+        let has_peers = !settings.peers.is_empty();
+        if !has_peers && !names.is_empty() {
             return Err(Unknown::failed("no peer address resolves"));
         }
         // Connections to any loopback address come from these two.
-        if peers.iter().any(IpAddr::is_loopback) {
-            peers.extend([
-                IpAddr::from(Ipv4Addr::LOCALHOST),
-                Ipv6Addr::LOCALHOST.into(),
-            ]);
+        if settings.peers.iter().any(IpAddr::is_loopback) {
+            settings.peers.insert(Ipv4Addr::LOCALHOST.into());
+            settings.peers.insert(Ipv6Addr::LOCALHOST.into());
         }
-        if let Some(plan) = protector.link.active_plan().filter(|_| !peers.is_empty()) {
+        if let Some(plan) = protector.link.active_plan().filter(|_| has_peers) {
             if remeasures || protector.memory.sources.borrow().plan != Some(plan.id) {
-                let listening = Settings {
-                    peers: peers.clone(),
-                    ..local.clone()
-                };
-                protector.measure_sources(&listening, &names).await;
+                protector.measure_sources(&settings, &names).await;
             }
-            peers.extend(protector.peer_sources());
+            settings.peers.extend(protector.peer_sources());
         }
-        Ok(
-            (local.refuses_clients || !peers.is_empty()).then(|| Settings {
-                peers,
-                clients_wait: protector.clients_wait,
-                balancers: protector.readiness.agent_check_clients(),
-                ..local
-            }),
-        )
+        Ok((settings.refuses_clients || has_peers).then(|| Settings {
+            clients_wait: protector.clients_wait,
+            balancers: protector.readiness.agent_check_clients(),
+            ..settings
+        }))
     }
 
     /// Returns the `host:port` of each database that this one sends its writes to.
@@ -103,11 +95,8 @@ impl Session<'_> {
             return;
         };
         // The pauses after a refusal cannot be observed, and they delay the write to the next peer.
-        let connected = timeout_at(
-            began + RETRY_PAUSES,
-            try_join_all(targets.iter().map(TcpStream::connect)),
-        );
-        let may_retry = !matches!(connected.await, Ok(Ok(_)));
+        let connect = try_join_all(targets.iter().map(TcpStream::connect));
+        let may_retry = !matches!(timeout_at(began + RETRY_PAUSES, connect).await, Ok(Ok(_)));
         let (pid, port) = (process.pid, hold.listener.database.port());
         loop {
             let limit = run_blocking(move || {

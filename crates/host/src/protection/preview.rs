@@ -37,9 +37,8 @@ impl DataPreview {
     /// Returns the warnings for the operator, from the cache if it is recent.
     pub async fn warnings(&self) -> Vec<String> {
         let mut cache = self.cache.lock().await;
-        if let Some((_, warnings)) = cache
-            .as_ref()
-            .filter(|(at, _)| at.elapsed() < CACHE_LIFETIME)
+        if let Some((at, warnings)) = &*cache
+            && at.elapsed() < CACHE_LIFETIME
             && !self.is_login_corrected(warnings).await
         {
             return warnings.clone();
@@ -69,10 +68,8 @@ impl DataPreview {
         match self.adapter.probe_count().await {
             Ok(()) => {}
             Err(Unknown::NotCountable) => {
-                return vec![format!(
-                    "data is not checked: {}",
-                    self.adapter.why_uncountable()
-                )];
+                let why = self.adapter.why_uncountable();
+                return vec![format!("data is not checked: {why}")];
             }
             Err(why) => warnings.push(count_warning(&why)),
         }
@@ -81,21 +78,17 @@ impl DataPreview {
                 "the rehearsal cannot run ({why}), so plans on this host need --skip-rehearsal"
             ));
         }
-        if !self.adapter.can_refuse_clients() {
-            return warnings;
-        }
-        let listener = self.helper.run::<()>(Job::ProbeListener).await;
-        if let Err(why) = &listener {
+        if self.adapter.can_refuse_clients()
+            && let Err(why) = self.helper.run::<()>(Job::ProbeListener).await
+        {
             warnings.push(format!(
                 "clients cannot be refused during a restart ({why}), so a rollback cannot restore data automatically"
             ));
-        }
-        if let Err(why) = listener
-            && self.adapter.accepts_replication().await == Some(true)
-        {
-            warnings.push(format!(
-                "replicated writes cannot be stored ({why}), so plans on this host need --accept-loss {REPLICATED_WRITES}"
-            ));
+            if self.adapter.accepts_replication().await == Some(true) {
+                warnings.push(format!(
+                    "replicated writes cannot be stored ({why}), so plans on this host need --accept-loss {REPLICATED_WRITES}"
+                ));
+            }
         }
         warnings
     }

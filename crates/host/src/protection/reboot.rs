@@ -1,7 +1,7 @@
 //! Exports the secrets of a node that an operator has drained, keeps that export current, and names
 //! what a reboot still loses.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use aegis_updates_core::base::duration::Millis;
@@ -18,6 +18,7 @@ use super::Protector;
 use super::carry::vault_written_in;
 use super::peers::resolve_one;
 use super::session::Session;
+use super::sources::route_source;
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -96,13 +97,5 @@ impl Protector {
 /// Whether this machine has the address. The route shows that without sending a packet. A bind
 /// does not, because `ip_nonlocal_bind` allows any address.
 fn is_local(address: SocketAddr) -> bool {
-    let any: IpAddr = match address {
-        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    let source = UdpSocket::bind((any, 0)).and_then(|socket| {
-        socket.connect(address)?;
-        socket.local_addr()
-    });
-    source.is_ok_and(|it| it.ip().is_loopback() || it.ip() == address.ip())
+    route_source(address).is_some_and(|source| source.is_loopback() || source == address.ip())
 }

@@ -33,11 +33,8 @@ impl Session<'_> {
 
     /// Returns whether peers replicate to this node. If so, it is watched until the plan ends.
     pub(super) async fn watch_for_outages(&mut self) -> Result<bool, Unknown> {
-        let Some(settings) = self
-            .listener_settings(false)
-            .await?
-            .filter(|it| !it.peers.is_empty())
-        else {
+        let settings = self.listener_settings(false).await?;
+        let Some(settings) = settings.filter(|it| !it.peers.is_empty()) else {
             return Ok(false);
         };
         if self.protector.link.active_plan().is_some() && self.state.hold.is_none() {
@@ -68,10 +65,8 @@ impl Session<'_> {
                 self.persist().await?;
                 let mut unmeasured = protector.memory.sources.borrow().unmeasured.clone();
                 unmeasured.retain(|_| !settings.peers.is_empty());
-                protector
-                    .standby()
-                    .await?
-                    .note(unmeasured.into_iter().map(Note::Unmeasured));
+                let mut standby = protector.standby().await?;
+                standby.note(unmeasured.into_iter().map(Note::Unmeasured));
             }
             protector.control().hold()?;
             let is_held = |control: &Control| control.is_holding(settings.refuses_clients);
@@ -80,7 +75,14 @@ impl Session<'_> {
                 .await
         };
         let result = hold.await;
-        require_for_peers(&settings, result)
+        match result {
+            // A node that no peer replicates to can restart without a listener.
+            Err(why) if settings.peers.is_empty() => {
+                tracing::warn!(%why, "cannot refuse clients during the restart");
+                Ok(())
+            }
+            result => result,
+        }
     }
 
     /// Lets the listener replay the stored writes, and waits until clients can connect again.
@@ -112,17 +114,6 @@ impl Session<'_> {
             lost,
             ..DataOutcome::default()
         })
-    }
-}
-
-/// A node that no peer replicates to can restart without a listener.
-fn require_for_peers(settings: &Settings, result: Result<(), Unknown>) -> Result<(), Unknown> {
-    match result {
-        Err(why) if settings.peers.is_empty() => {
-            tracing::warn!(%why, "cannot refuse clients during the restart");
-            Ok(())
-        }
-        result => result,
     }
 }
 

@@ -67,7 +67,7 @@ async fn leave_trace(database: &str) -> io::Result<SocketAddr> {
 }
 
 /// Returns the source that the kernel would choose. Connecting a UDP socket sends nothing.
-fn route_source(target: SocketAddr) -> Option<IpAddr> {
+pub(super) fn route_source(target: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = match target {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -132,10 +132,8 @@ impl Protector {
     /// Measures the peers with these `host:port` names, and adds the results to those of the plan.
     /// `settings` has the addresses that they listen on.
     pub(super) async fn measure_sources(&self, settings: &Settings, names: &BTreeSet<String>) {
-        let (plan, members) = (
-            self.link.active_plan().map(|plan| plan.id),
-            self.link.peers(),
-        );
+        let plan = self.link.active_plan().map(|plan| plan.id);
+        let members = self.link.peers();
         let mut sources = self.memory.sources.borrow().clone();
         if sources.plan != plan {
             sources = Sources {
@@ -161,12 +159,9 @@ impl Protector {
             let translated = clients
                 .difference(&earlier)
                 .filter(|client| report.iter().any(|it| it.port() == client.port()));
-            sources.addresses.extend(
-                report
-                    .iter()
-                    .chain(translated)
-                    .map(|it| it.ip().to_canonical()),
-            );
+            for source in report.iter().chain(translated) {
+                sources.addresses.insert(source.ip().to_canonical());
+            }
         }
         // A peer may have no daemon that responds. It is measured if it runs on this host, or has
         // connected from the address that it listens on.
@@ -175,13 +170,9 @@ impl Protector {
             let addresses: BTreeSet<_> = resolve(name).await.iter().map(SocketAddr::ip).collect();
             for &address in &addresses {
                 if is_local(address) {
-                    let own = [
-                        settings.database,
-                        (address, settings.database.port()).into(),
-                    ];
-                    sources
-                        .addresses
-                        .extend(own.into_iter().filter_map(route_source));
+                    let own = SocketAddr::new(address, settings.database.port());
+                    sources.addresses.extend(route_source(settings.database));
+                    sources.addresses.extend(route_source(own));
                     sources.measured.insert(address);
                 } else if sources.addresses.contains(&address)
                     || clients.iter().any(|it| it.ip() == address)
@@ -189,12 +180,9 @@ impl Protector {
                     sources.measured.insert(address);
                 }
             }
-            unknown.extend(
-                sources
-                    .measured
-                    .is_disjoint(&addresses)
-                    .then(|| name.clone()),
-            );
+            if sources.measured.is_disjoint(&addresses) {
+                unknown.push(name.clone());
+            }
         }
         let mut marked_down = Vec::new();
         for database in self.link.marked_down_databases() {

@@ -16,7 +16,7 @@ use super::launcher::Helper;
 use super::settings::Staged;
 use crate::helper::sandbox::Confinement;
 use crate::process::launch::Launch;
-use crate::storage::files::{io_failure, run_blocking};
+use crate::storage::files::run_blocking;
 use crate::storage::json_file;
 
 const FILE: &str = "state.json";
@@ -86,8 +86,7 @@ struct OldRestart {
 impl State {
     pub async fn load(helper: &Helper) -> Result<Self, Unknown> {
         let path = helper.directory.join(FILE);
-        let stored = run_blocking(move || json_file::read::<Stored>(&path)).await;
-        let stored = stored.map_err(io_failure)?;
+        let stored = run_blocking(move || json_file::read::<Stored>(&path)).await?;
         Ok(stored.map(Stored::migrate).unwrap_or_default())
     }
 
@@ -97,7 +96,7 @@ impl State {
             helper.create_directory()?;
             json_file::write(&helper.directory.join(FILE), &state)
         });
-        saved.await.map_err(io_failure)
+        Ok(saved.await?)
     }
 
     pub fn launch_of(&self, binary: Digest) -> Option<&Launch> {

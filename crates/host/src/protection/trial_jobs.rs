@@ -37,9 +37,8 @@ impl Session<'_> {
         }
         let mut outcome = TrialOutcome::default();
         if !steps.is_empty() {
-            let job = self
-                .trial_job(task, trial, self.known_location()?, steps)
-                .await?;
+            let location = self.known_location()?;
+            let job = self.trial_job(task, trial, location, steps).await?;
             let job = TrialJob { conversion, ..job };
             outcome = self.protector.helper.run(Job::Trial(Box::new(job))).await?;
         }
@@ -75,10 +74,8 @@ impl Session<'_> {
 
     /// Returns the path of a stored or installed binary.
     pub(super) async fn find_release(&self, binary: Digest) -> Option<PathBuf> {
-        let (install, digests) = (
-            self.protector.install.clone(),
-            self.protector.memory.digests.clone(),
-        );
+        let install = self.protector.install.clone();
+        let digests = self.protector.memory.digests.clone();
         let directories = match install.releases_dir() {
             Some(releases) => vec![releases.to_owned()],
             None => self.protector.binaries.clone(),

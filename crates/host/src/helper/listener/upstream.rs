@@ -97,12 +97,11 @@ impl Upstream {
             StatusCode::SERVICE_UNAVAILABLE => Delivery::NotApplied,
             status if status.is_success() => {
                 let body = to_bytes(Body::new(response.into_body()), RESPONSE_MAX);
-                let body = timeout(HEALTH_TIMEOUT, body)
-                    .await
-                    .ok()
-                    .and_then(Result::ok);
-                match body.and_then(|body| serde_json::from_slice::<Value>(&body).ok()) {
-                    Some(body) if body["success"] == false => Delivery::Rejected,
+                let Ok(Ok(body)) = timeout(HEALTH_TIMEOUT, body).await else {
+                    return Delivery::Applied;
+                };
+                match serde_json::from_slice::<Value>(&body) {
+                    Ok(body) if body["success"] == false => Delivery::Rejected,
                     _ => Delivery::Applied,
                 }
             }
@@ -144,17 +143,13 @@ impl Upstream {
         source: IpAddr,
         request: Request<Body>,
     ) -> Result<Response<Incoming>, Delivery> {
-        let stream = self
-            .connect(source)
-            .await
-            .map_err(|_| Delivery::NotApplied)?;
+        let connected = self.connect(source).await;
+        let stream = connected.map_err(|_| Delivery::NotApplied)?;
         let handshake = http1::handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = handshake.map_err(|_| Delivery::NotApplied)?;
         tokio::spawn(connection);
-        sender
-            .send_request(request)
-            .await
-            .map_err(|_| Delivery::InDoubt)
+        let response = sender.send_request(request).await;
+        response.map_err(|_| Delivery::InDoubt)
     }
 
     async fn connect(&self, source: IpAddr) -> io::Result<TcpStream> {

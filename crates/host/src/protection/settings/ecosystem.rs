@@ -3,7 +3,7 @@
 //! An edit is a difference between two of the daemon's own evaluations. A difference from PM2's entry
 //! is not one, because the operator's shell may have given the file other values.
 
-use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::settings::{Edit, FileEdit, Settings};
@@ -14,7 +14,7 @@ use crate::helper::Job;
 use crate::process::pm2::StoredApp;
 use crate::process::pm2::ecosystem::{Evaluation, EvaluationError};
 use crate::protection::launcher::Helper;
-use crate::storage::files::{io_failure, run_blocking};
+use crate::storage::files::run_blocking;
 use crate::storage::json_file;
 
 /// In the helper's directory, the evaluation with which later ones are compared.
@@ -36,13 +36,9 @@ pub(super) async fn find_edit(
     let job = Job::EvaluateEcosystem(app.clone(), path.clone());
     let current: Result<Evaluation, EvaluationError> = helper.run(job).await.map_err(failed)?;
     let current = current.map_err(|why| failed(Unknown::unavailable(why.to_string())))?;
-    let places = [helper.directory.join(BASELINE_FILE), file.adopted];
-    let baseline = run_blocking(move || {
-        places
-            .iter()
-            .find_map(|it| json_file::read::<Evaluation>(it).ok()?)
-    })
-    .await;
+    let own = helper.directory.join(BASELINE_FILE);
+    let read = |path: PathBuf| json_file::read::<Evaluation>(&path).ok()?;
+    let baseline = run_blocking(move || read(own).or_else(|| read(file.adopted))).await;
     let earlier = baseline.clone().unwrap_or_else(|| current.clone());
     let found = compare(&earlier, &current, &stored.settings);
     // This is the first evaluation, or the operator has applied every edit by hand.
@@ -68,9 +64,7 @@ pub(super) async fn find_edit(
 
 pub(super) async fn set_baseline(helper: &Helper, evaluation: &Evaluation) -> Result<(), Unknown> {
     let (path, evaluation) = (helper.directory.join(BASELINE_FILE), evaluation.clone());
-    run_blocking(move || json_file::write(&path, &evaluation))
-        .await
-        .map_err(io_failure)
+    Ok(run_blocking(move || json_file::write(&path, &evaluation)).await?)
 }
 
 /// Returns the edit. `overridden` gets every edited key that a plan cannot apply.
@@ -78,12 +72,9 @@ fn compare(earlier: &Evaluation, current: &Evaluation, stored: &Settings) -> Fil
     let profile = active_profile(earlier, stored);
     let [before, after] = [earlier, current].map(|it| {
         let mut settings = it.settings.clone();
-        settings.variables.extend(
-            profile
-                .and_then(|name| it.profiles.get(name))
-                .cloned()
-                .unwrap_or_default(),
-        );
+        if let Some(variables) = profile.and_then(|name| it.profiles.get(name)) {
+            settings.variables.extend(variables.clone());
+        }
         settings
     });
     let mut found = FileEdit::find(&before, &after, stored);
@@ -100,12 +91,11 @@ fn compare(earlier: &Evaluation, current: &Evaluation, stored: &Settings) -> Fil
     found
         .differing
         .retain(|key| !current.computed.contains(key));
-    let others: BTreeSet<&String> = earlier.other.keys().chain(current.other.keys()).collect();
-    let is_edited =
-        |key: &&String| Some(*key) != profile && earlier.other.get(*key) != current.other.get(*key);
-    found
-        .overridden
-        .extend(others.into_iter().filter(is_edited).cloned());
+    for key in earlier.other.keys().chain(current.other.keys()) {
+        if Some(key) != profile && earlier.other.get(key) != current.other.get(key) {
+            found.overridden.insert(key.clone());
+        }
+    }
     found
 }
 

@@ -97,19 +97,18 @@ impl Note {
     }
 
     pub fn for_preview(&self) -> String {
-        self.by_hand().map_or_else(
-            || self.to_string(),
-            |steps| format!("{self}. To apply the file by hand, {steps}"),
-        )
+        match self.by_hand() {
+            Some(steps) => format!("{self}. To apply the file by hand, {steps}"),
+            None => self.to_string(),
+        }
     }
 
     /// Omits the commands. A finding has a length limit, and half of them would stop the database.
     pub fn for_finding(&self) -> String {
-        let hint = self.by_hand().map_or(
-            "",
-            |_| ". The preview and docs/reference/settings.md have the manual steps",
-        );
-        format!("{self}{hint}")
+        if self.by_hand().is_none() {
+            return self.to_string();
+        }
+        format!("{self}. The preview and docs/reference/settings.md have the manual steps")
     }
 
     pub const fn is_hidden(&self) -> bool {
@@ -175,11 +174,8 @@ impl fmt::Display for NextStart {
             Source::Unit(unit) => f.write_str(unit)?,
             Source::Ecosystem { path, .. } => write!(f, "the ecosystem file {}", path.display())?,
         }
-        write!(
-            f,
-            " now starts the database {}",
-            self.description.as_deref().unwrap_or("as before")
-        )
+        let change = self.description.as_deref().unwrap_or("as before");
+        write!(f, " now starts the database {change}")
     }
 }
 
@@ -191,10 +187,8 @@ impl fmt::Debug for NextStart {
 
 impl fmt::Display for ByHand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (pm2, name) = (
-            pm2_shell_command(&self.app.home),
-            shell_quote(&self.app.name),
-        );
+        let pm2 = pm2_shell_command(&self.app.home);
+        let name = shell_quote(&self.app.name);
         let file = quote_path(self.path.as_deref().unwrap_or(Path::new("/PATH/TO/FILE")));
         write!(
             f,

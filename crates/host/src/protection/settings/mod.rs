@@ -42,19 +42,15 @@ pub(super) struct Staged {
 impl Protector {
     async fn next_start(&self, running: &Launch) -> Result<(NextStart, Vec<Note>), Refusal> {
         let read = self.configured_launch.clone();
-        match run_blocking(move || read()).await {
-            Some(launch) => {
-                // A database other than Aegis may overwrite its arguments, so only the supervisor can tell.
-                let status = self.process.manager_status().await;
-                let is_changed = status.pending_changes.or(status.drift).is_some()
-                    || self.adapter.as_aegis().is_ok();
-                Ok((
-                    NextStart::configured(running, launch, is_changed),
-                    Vec::new(),
-                ))
-            }
-            None => Ok(NextStart::declared(&*self.process, &self.helper, running).await?),
-        }
+        let Some(launch) = run_blocking(move || read()).await else {
+            return Ok(NextStart::declared(&*self.process, &self.helper, running).await?);
+        };
+        // A database other than Aegis may overwrite its arguments, so only the supervisor can tell.
+        let status = self.process.manager_status().await;
+        let is_changed =
+            status.pending_changes.or(status.drift).is_some() || self.adapter.as_aegis().is_ok();
+        let next = NextStart::configured(running, launch, is_changed);
+        Ok((next, Vec::new()))
     }
 
     /// Returns the environment of the next start, or else the best known one.
@@ -80,30 +76,26 @@ impl Session<'_> {
         task: &DataTask,
         intent: &Intent,
     ) -> Result<Vec<String>, Refusal> {
-        let staged = self
-            .state
-            .settings
-            .clone()
-            .filter(|it| it.plan == intent.plan);
-        let allows_drift = match (&intent.goal, &staged) {
-            (Goal::Stage { allow_drift, .. }, _) => *allow_drift,
-            (_, staged) => staged.as_ref().is_some_and(|it| it.allows_drift),
+        let earlier = self.state.settings.clone();
+        let staged = earlier.as_ref().filter(|it| it.plan == intent.plan);
+        let allows_drift = match &intent.goal {
+            Goal::Stage { allow_drift, .. } => *allow_drift,
+            _ => staged.is_some_and(|it| it.allows_drift),
         };
         self.process().await?;
         let Some(running) = self.state.last_launch().cloned() else {
             return Ok(Vec::new());
         };
         // PM2 gets exactly the edit that was rehearsed, even if the file has changed again.
-        if let Some(staged) = staged
-            .as_ref()
-            .filter(|it| !self.is_rehearsal && !it.was_tried && it.is_ecosystem())
+        if let Some(staged) =
+            staged.filter(|it| !self.is_rehearsal && !it.was_tried && it.is_ecosystem())
             && let Declared::Pm2(stored) = self.protector.process.declared(&running).await?
             && stored.settings.with(&staged.undo) == stored.settings
         {
             return Ok(Vec::new());
         }
         let (mut next, notes) = self.protector.next_start(&running).await?;
-        if !self.is_rehearsal && staged.as_ref().is_some_and(|it| it.next.edit == next.edit) {
+        if !self.is_rehearsal && staged.is_some_and(|it| it.next.edit == next.edit) {
             return Ok(Vec::new());
         }
         let is_aegis = self.protector.adapter.as_aegis().is_ok();
@@ -128,18 +120,11 @@ impl Session<'_> {
         }
         if !is_aegis && next.source != Source::Configuration {
             next.launch = running;
-            texts.extend(
-                next.description
-                    .is_some()
-                    .then(|| Note::Hidden(Hidden::UnknownFlags).to_string()),
-            );
+            if next.description.is_some() {
+                texts.push(Note::Hidden(Hidden::UnknownFlags).to_string());
+            }
         }
-        let staged = Staged::new(
-            intent.plan,
-            allows_drift,
-            next,
-            self.state.settings.as_ref(),
-        );
+        let staged = Staged::new(intent.plan, allows_drift, next, earlier.as_ref());
         if staged.is_ecosystem() && !staged.next.edit.is_empty() && !allows_drift {
             return Err(Refusal::Drift(staged.next.into()));
         }
@@ -166,19 +151,21 @@ impl Staged {
         if let Some(earlier) = earlier.filter(|it| matches!(it.phase, EditPhase::Applied { .. })) {
             staged.phase = earlier.phase.clone();
             staged.undo = staged.undo.followed_by(earlier.undo.clone());
-            if let (
-                Source::Ecosystem { earlier: own, .. },
-                Source::Ecosystem { earlier: first, .. },
-            ) = (&mut staged.next.source, &earlier.next.source)
+            if let Source::Ecosystem { earlier: own, .. } = &mut staged.next.source
+                && let Source::Ecosystem { earlier: first, .. } = &earlier.next.source
             {
                 own.clone_from(first);
-                staged.next.description = staged
-                    .next
-                    .description
-                    .or_else(|| earlier.next.description.clone());
+                if staged.next.description.is_none() {
+                    staged.next.description = earlier.next.description.clone();
+                }
             }
         }
         staged
+    }
+
+    fn has_change(&self) -> bool {
+        self.next.description.is_some()
+            || matches!(&self.next.source, Source::Ecosystem { earlier, current, .. } if earlier != current)
     }
 
     const fn is_ecosystem(&self) -> bool {

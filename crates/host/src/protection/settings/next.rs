@@ -81,37 +81,30 @@ impl NextStart {
         running: &Launch,
     ) -> Result<(Self, Vec<Note>), Error> {
         Ok(match manager.declared(running).await? {
-            Declared::Nothing => (
-                Self::new(Source::Unknown, running, running.clone()),
-                Vec::new(),
-            ),
+            Declared::Nothing => (Self::new(Source::Unknown, running, running.clone()), vec![]),
             Declared::Unit(start) => Self::of_unit(*start, running),
             Declared::Pm2(stored) => Self::of_app(*stored, helper, running).await,
         })
     }
 
     fn of_unit(start: UnitStart, running: &Launch) -> (Self, Vec<Note>) {
-        let mut notes = Vec::from_iter(
-            start
-                .needs_reload
-                .then(|| Note::NotLoaded(start.unit.clone())),
-        );
+        let mut notes = Vec::new();
+        if start.needs_reload {
+            notes.push(Note::NotLoaded(start.unit.clone()));
+        }
         notes.extend(start.launch.clone().err().map(Note::Hidden));
         let launch = start.launch.unwrap_or_else(|_| running.clone());
         let mut next = Self::new(Source::Unit(start.unit), running, launch);
         // systemd may have expanded a variable into an argument.
         let values = running
             .database_variables()
-            .chain(next.launch.database_variables());
-        let values = values
+            .chain(next.launch.database_variables())
             .filter(|(name, _)| !name.ends_with("_DIRECTORY"))
             .map(|(_, value)| value.as_str());
         next.description = next.description.map(|text| mask_values(&text, values));
         if !start.changed_inputs.is_empty() {
-            next.description = Some(format!(
-                "with a changed {}",
-                start.changed_inputs.join(" and ")
-            ));
+            let inputs = start.changed_inputs.join(" and ");
+            next.description = Some(format!("with a changed {inputs}"));
         }
         (next, notes)
     }
@@ -122,17 +115,14 @@ impl NextStart {
             Err(note) => (Source::Unknown, Edit::default(), vec![note]),
         };
         notes.extend((!stored.is_direct).then_some(Note::Hidden(Hidden::Wrapper)));
-        let (launch, before) = (stored.launch(running, &edit), stored.settings);
-        (
-            Self {
-                source,
-                launch,
-                description: edit.describe(&before),
-                before,
-                edit,
-            },
-            notes,
-        )
+        let next = Self {
+            source,
+            launch: stored.launch(running, &edit),
+            description: edit.describe(&stored.settings),
+            before: stored.settings,
+            edit,
+        };
+        (next, notes)
     }
 
     /// Refuses a change that would take the database away from its clients or its data.

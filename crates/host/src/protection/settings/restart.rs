@@ -51,10 +51,8 @@ impl Protector {
         }
         staged.phase = staged.phase.at_restart(direction, self.control().fence());
         staged.was_tried |= direction == Direction::Forward;
-        let Staged {
-            next, phase, undo, ..
-        } = staged.clone();
-        let (app, edit, baseline) = match (next.source, phase) {
+        let (next, undo) = (staged.next.clone(), staged.undo.clone());
+        let (app, edit, baseline) = match (next.source, &staged.phase) {
             (Source::Ecosystem { app, current, .. }, _) if direction == Direction::Forward => {
                 (app, next.edit, current)
             }
@@ -64,9 +62,8 @@ impl Protector {
         self.process.set_edit(edit.clone());
         session.persist().await?;
         if !edit.is_empty() {
-            self.helper
-                .run::<()>(Job::ChangeService(ServiceChange::SaveEdit(app, edit)))
-                .await?;
+            let job = Job::ChangeService(ServiceChange::SaveEdit(app, edit));
+            self.helper.run::<()>(job).await?;
         }
         set_baseline(&self.helper, &baseline).await
     }
@@ -106,12 +103,5 @@ impl Protector {
         staged
             .as_ref()
             .map_or_else(|| text.to_owned(), |it| it.next.edit.redact(text))
-    }
-}
-
-impl Staged {
-    fn has_change(&self) -> bool {
-        self.next.description.is_some()
-            || matches!(&self.next.source, Source::Ecosystem { earlier, current, .. } if earlier != current)
     }
 }

@@ -36,11 +36,8 @@ impl Session<'_> {
         let last = last.ok_or_else(|| {
             Unknown::unavailable("this host has never seen how the database is started")
         })?;
-        let own = self
-            .state
-            .launch_of(binary)
-            .filter(|it| self.is_isolated(it))
-            .unwrap_or(last);
+        let recorded = self.state.launch_of(binary);
+        let own = recorded.filter(|it| self.is_isolated(it)).unwrap_or(last);
         // After a restart on the same binary, the copy shows what the previous settings read.
         let is_control = self.is_comparison && *files != Files::Live;
         let launch = match &self.state.settings {
@@ -100,11 +97,8 @@ impl Session<'_> {
             _ => false,
         };
         let mut failure = Failure::from(hold);
-        if let Some(suspicion) = self
-            .changed_start(task)
-            .filter(|_| is_from_trial)
-            .and_then(NextStart::suspicion)
-        {
+        let suspicion = self.changed_start(task).and_then(NextStart::suspicion);
+        if is_from_trial && let Some(suspicion) = suspicion {
             failure.detail = format!("{}; {suspicion}", failure.detail);
         }
         failure
@@ -116,10 +110,8 @@ impl Session<'_> {
         &self,
         task: &DataTask,
     ) -> Result<Option<String>, Hold> {
-        let Some(next) = self
-            .changed_start(task)
-            .filter(|_| !task.policy.skip_rehearsal && self.protector.adapter.as_aegis().is_ok())
-        else {
+        let can_try = !task.policy.skip_rehearsal && self.protector.adapter.as_aegis().is_ok();
+        let Some(next) = self.changed_start(task).filter(|_| can_try) else {
             return Ok(None);
         };
         if self.layout().storage == Storage::Memory {
@@ -129,13 +121,9 @@ impl Session<'_> {
             }
         }
         // The built-in supervisor gives the old binary its own settings back.
-        let old = self
-            .state
-            .records
-            .writer
-            .filter(|it| *it != task.target && next.source != Source::Configuration);
-        let Some(old) = old else {
-            return Ok(None);
+        let old = match self.state.records.writer {
+            Some(old) if old != task.target && next.source != Source::Configuration => old,
+            _ => return Ok(None),
         };
         let advice = next.source.rollback_advice();
         let note = match self.start_failure(task, old, &next.launch).await {
@@ -164,9 +152,8 @@ impl Session<'_> {
             ),
         };
         let trial = Trial::new(&Files::Live, &[binary]);
-        let job = self
-            .trial_job(task, &trial, location, vec![Step { release, launch }])
-            .await?;
+        let steps = vec![Step { release, launch }];
+        let job = self.trial_job(task, &trial, location, steps).await?;
         let outcome: TrialOutcome = self.protector.helper.run(Job::Trial(Box::new(job))).await?;
         Ok(outcome.step(0).err().map(str::to_owned))
     }
