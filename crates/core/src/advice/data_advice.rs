@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 
+use super::remedy::Remedy;
 use super::wait::{Help, Wait, WaitKind};
 use super::wait_reasons::{DATA_LOSS_PENDING, DATA_LOST};
 use super::{degraded, paused};
@@ -155,10 +156,10 @@ fn restore_with_active_plan(plan: &Plan, name: &NodeName) -> Option<Help> {
     if let Status::Paused { direction, .. } = plan.status
         && (direction == Direction::Back || plan.is_rollback_plan())
     {
-        return Some(Help {
-            when: "to continue the rollback, which restores the data".to_owned(),
-            command: paused::resume_command(plan),
-        });
+        return Some(Help::new(
+            "to continue the rollback, which restores the data",
+            paused::resume_command(plan),
+        ));
     }
     let progress = plan.nodes.get(name)?;
     let target = progress.rollback_target.as_ref()?;
@@ -181,10 +182,7 @@ fn restore_with_new_rollback(state: &State, name: &NodeName) -> Option<Help> {
 }
 
 fn rollback_help(plan: &Plan, target: &Binary) -> Help {
-    Help {
-        when: format!("to restore the data on {}", target.version),
-        command: format!("aegis-updates rollback {}", plan.id),
-    }
+    Remedy::Rollback(Some(plan.id)).help(format!("to restore the data on {}", target.version))
 }
 
 /// Suggests the restart that returns the node to rotation with the data that it has now.
@@ -208,22 +206,19 @@ fn accept_loss(state: &State, view: &ClusterView, name: &NodeName) -> Vec<Help> 
         if active.is_none_or(|mut active| active.cancelling || active.cancelled().is_err()) {
             return Vec::new();
         }
-        help.push(Help {
-            when: "to accept the loss, first".to_owned(),
-            command: format!("aegis-updates plan cancel {plan}"),
-        });
+        help.push(Help::new(
+            "to accept the loss, first",
+            format!("aegis-updates plan cancel {plan}"),
+        ));
     }
     let samples = names.iter().filter_map(|name| sample(view, name));
     let models = join_models(samples.flat_map(|it| &it.remarks.data.missing), ",");
     let names: Vec<&str> = names.iter().map(NodeName::as_str).collect();
     let order = if help.is_empty() { "" } else { "then, " };
-    help.push(Help {
-        when: format!("{order}to accept the loss and serve the remaining data"),
-        command: format!(
-            "aegis-updates restart --nodes {} --accept-loss {models}",
-            names.join(",")
-        ),
-    });
+    let when = format!("{order}to accept the loss and serve the remaining data");
+    let mut restart = Remedy::restart(&names).help(when);
+    restart.command += &format!(" --accept-loss {models}");
+    help.push(restart);
     help
 }
 
@@ -272,18 +267,15 @@ pub(crate) fn add_rollback_flags(view: &ClusterView, waits: &mut [Wait]) {
     for wait in waits {
         // The other remedy for missing data also loses data, and its steps must stay in order.
         if loses_data && wait.code != DATA_MISSING {
-            wait.help
-                .sort_by_key(|help| help.command.starts_with("aegis-updates rollback"));
+            wait.help.sort_by_key(|help| {
+                matches!(help.remedy, Some(Remedy::Rollback(_) | Remedy::Restore(_)))
+            });
         }
         for mut help in std::mem::take(&mut wait.help) {
-            if is_plain_rollback(&help) {
+            if let Some(Remedy::Rollback(plan)) = help.remedy {
                 if needs_login {
-                    wait.help.push(Help {
-                        when: format!(
-                            "to roll back once `database.credentials_file` has a working login"
-                        ),
-                        command: help.command.clone(),
-                    });
+                    let when = "to roll back once `database.credentials_file` has a working login";
+                    wait.help.push(Remedy::Rollback(plan).help(when));
                 }
                 help.command += &flags;
                 help.when += &cost;
@@ -291,11 +283,6 @@ pub(crate) fn add_rollback_flags(view: &ClusterView, waits: &mut [Wait]) {
             wait.help.push(help);
         }
     }
-}
-
-/// Returns whether the command is a rollback that runs the data checks, unlike `--restore`.
-fn is_plain_rollback(help: &Help) -> bool {
-    help.command.starts_with("aegis-updates rollback") && !help.command.contains(" --")
 }
 
 /// Joins the distinct names. They come from hosts and end up in commands that an operator pastes

@@ -2,7 +2,8 @@
 //! because the cluster has a single node, several nodes are out of service, or a node does not run
 //! its installed binary.
 
-use super::wait::{ROLL_FORWARD_COMMAND, Wait, WaitKind};
+use super::remedy::Remedy;
+use super::wait::{Wait, WaitKind};
 use crate::base::quorum_math::majority;
 use crate::base::version::Cluster;
 use crate::fleet::node::Node;
@@ -10,8 +11,6 @@ use crate::fleet::view::{ClusterView, Host};
 use crate::plans::strategy::Strategy;
 use crate::state_machine::state::State;
 use crate::state_machine::validation::check_budget;
-
-const DRIFT_FLAG: &str = " --allow-drift";
 
 /// Adds the flags to each suggested command that starts an update or a restart.
 pub(crate) fn add_flags(state: &State, view: &ClusterView, waits: &mut [Wait]) {
@@ -21,29 +20,29 @@ pub(crate) fn add_flags(state: &State, view: &ClusterView, waits: &mut [Wait]) {
         // Only a repair justifies a lower limit. A single node needs its flag for every plan.
         let is_repair = wait.kind == WaitKind::NeedsPerson && is_accepted;
         for help in &mut wait.help {
-            let mut words = help.command.split(' ');
-            let starts_plan = words.next() == Some("aegis-updates")
-                && matches!(words.next(), Some("roll" | "restart"));
-            let needs_drift_flag = starts_plan && is_repair && includes_drift(state, &help.command);
-            if help.command == ROLL_FORWARD_COMMAND
-                || (starts_plan && (is_repair || state.nodes.len() == 1))
-            {
+            let lacks_drift_flag = match &help.remedy {
+                Some(Remedy::Roll { allow_drift, .. }) => !allow_drift && has_drift(state, None),
+                Some(Remedy::RollFile { .. }) => false,
+                Some(Remedy::RollFixed | Remedy::RollForward) => has_drift(state, None),
+                Some(Remedy::Restart(names)) => has_drift(state, Some(names.as_slice())),
+                _ => continue,
+            };
+            if is_repair || state.nodes.len() == 1 || help.remedy == Some(Remedy::RollForward) {
                 help.command += &flags(&strategy);
             }
-            if needs_drift_flag && !help.command.contains(DRIFT_FLAG) {
-                help.command += DRIFT_FLAG;
+            if is_repair && lacks_drift_flag {
+                help.command += " --allow-drift";
             }
         }
     }
 }
 
-/// Returns whether the command includes a node whose running and installed binaries differ.
-fn includes_drift(state: &State, command: &str) -> bool {
-    let names = command.split(' ').skip_while(|it| *it != "--nodes").nth(1);
+/// Returns whether the running and installed binaries differ on any of `names`, by default all nodes.
+fn has_drift(state: &State, names: Option<&[String]>) -> bool {
     state.nodes.values().any(|node| {
         let binaries = node.database.digest.zip(node.database.installed);
         binaries.is_some_and(|(running, installed)| running != installed)
-            && names.is_none_or(|names| names.split(',').any(|it| it == node.name.as_str()))
+            && names.is_none_or(|names| names.iter().any(|it| it == node.name.as_str()))
     })
 }
 

@@ -1,5 +1,6 @@
 //! Describes the hosts that an operator has marked down, and suggests marking a dead one.
 
+use super::remedy::Remedy;
 use super::wait::{Help, Wait};
 use crate::base::ids::NodeName;
 use crate::base::limits::RECONNECT_GRACE;
@@ -50,8 +51,10 @@ pub(crate) fn suggest_mark_down(state: &State, view: &ClusterView, waits: &mut [
         return;
     }
     let markable_node = |help: &Help| {
-        let (_, name) = help.command.split_once(" cluster remove ")?;
-        let node = state.nodes.get(&name.parse().ok()?)?;
+        let Some(Remedy::RemoveNode(name)) = &help.remedy else {
+            return None;
+        };
+        let node = state.nodes.get(name)?;
         let is_down = !is_reachable(view, &node.name)
             && view.hosts.get(&node.name)?.unreachable_for > RECONNECT_GRACE;
         let has_effect = node.marked_down.is_none() || node.slot.is_some();
@@ -59,9 +62,11 @@ pub(crate) fn suggest_mark_down(state: &State, view: &ClusterView, waits: &mut [
     };
     for wait in waits {
         for help in std::mem::take(&mut wait.help) {
-            wait.help.extend(markable_node(&help).map(|node| Help {
-                when: format!("if the host of {node} will stay down for now"),
-                command: format!("aegis-updates node mark-down {node} --reason TEXT"),
+            wait.help.extend(markable_node(&help).map(|node| {
+                Help::new(
+                    format!("if the host of {node} will stay down for now"),
+                    format!("aegis-updates node mark-down {node} --reason TEXT"),
+                )
             }));
             wait.help.push(help);
         }

@@ -1,5 +1,6 @@
 //! The warnings about a database handover that an operator sees before and after a plan.
 
+use super::remedy::Remedy;
 use super::wait::{Wait, WaitKind};
 use crate::base::ids::NodeName;
 use crate::decision::handover::{reports, returning_leader};
@@ -82,9 +83,9 @@ fn failure(view: &ClusterView, name: &NodeName, handover: &Handover) -> Option<W
     );
     Some(
         Wait::needs_operator("database_leader_moved", name, detail)
-            .help(
+            .suggest(
                 "to try again after removing the cause",
-                format!("aegis-updates restart --nodes {name}"),
+                Remedy::restart(&[name.as_str()]),
             )
             .help(
                 format!("on {name}, to keep the current primary"),

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::remedy::Remedy;
 use super::wait_reasons::{Help, rollback_failed};
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
@@ -165,10 +166,8 @@ fn rollback_remedy(
         count if count == node_binaries.len() => " on all nodes".to_owned(),
         count => format!(" on {count} nodes"),
     };
-    let help = Help {
-        when: format!("to roll back to {versions}{node_count_suffix}"),
-        command: format!("aegis-updates rollback {}", plan.id),
-    };
+    let when = format!("to roll back to {versions}{node_count_suffix}");
+    let help = Remedy::Rollback(Some(plan.id)).help(when);
     (rank, versions, help)
 }
 
@@ -213,24 +212,22 @@ fn roll_forward_remedy(
     if state.quarantine.contains_key(&release.sha256) {
         let build = distinguishing_digest(state, release)
             .map_or_else(|| version.to_string(), |digest| digest.to_string());
-        let help = Help {
-            when: format!("to allow {version} to be rolled again"),
-            command: format!("aegis-updates release unquarantine {build} --reason TEXT"),
-        };
+        let help = Help::new(
+            format!("to allow {version} to be rolled again"),
+            format!("aegis-updates release unquarantine {build} --reason TEXT"),
+        );
         return (rank, version.to_string(), help);
     }
-    let mut command = format!("aegis-updates roll {version}");
-    if state.nodes.values().any(runs_newer_version) {
-        command.push_str(" --allow-downgrade");
-    }
-    if state.nodes.values().any(has_drifted) {
-        command.push_str(" --allow-drift");
-    }
+    let remedy = Remedy::Roll {
+        version: version.to_string(),
+        allow_downgrade: state.nodes.values().any(runs_newer_version),
+        allow_drift: state.nodes.values().any(has_drifted),
+    };
     let when = match rank {
         RemedyRank::RetryFailed => format!("to retry {version} on all nodes"),
         _ => format!("to roll {version} to all nodes"),
     };
-    (rank, version.to_string(), Help { when, command })
+    (rank, version.to_string(), remedy.help(when))
 }
 
 /// Returns the releases of earlier plans that some node runs. `roll VERSION` can find these without

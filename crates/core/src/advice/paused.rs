@@ -3,6 +3,7 @@
 //! If the plan would pause again immediately, the suggestions address the obstacle instead of
 //! offering to resume.
 
+use super::remedy::Remedy;
 use super::wait_reasons;
 use super::wait_reasons::{Wait, describe_plan, target_versions};
 use crate::base::ids::NodeName;
@@ -148,9 +149,9 @@ fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
             wait = wait.help(format!("to continue without {node}"), skip);
         }
         wait = wait
-            .help(
+            .suggest(
                 format!("on {node}, if the host is up (then check the status again)"),
-                "systemctl start aegis-updates",
+                Remedy::StartDaemon(node.clone()),
             )
             .help_lost_host(node);
     }
@@ -179,7 +180,7 @@ fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
             "to roll back to {}",
             wait_reasons::describe_rollback_target(plan)
         );
-        wait = wait.help(when, format!("aegis-updates rollback {id}"));
+        wait = wait.suggest(when, Remedy::Rollback(Some(id)));
     } else if !plan.is_update() && !plan.is_rollback_plan() && !plan.cancelling {
         // A drain or a restart that cannot proceed blocks the plan that would repair the cluster.
         wait = wait.help("to abandon it", format!("aegis-updates plan cancel {id}"));
@@ -199,10 +200,7 @@ fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
         .find(is_retryable)
         .filter(|_| can_roll_back)
     {
-        Some(node) => wait.help(
-            format!("to retry {node}"),
-            format!("aegis-updates node retry {node}"),
-        ),
+        Some(node) => wait.suggest(format!("to retry {node}"), Remedy::RetryNode(node.clone())),
         None => wait,
     }
 }

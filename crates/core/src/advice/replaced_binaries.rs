@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use super::remedy::Remedy;
 use super::wait_reasons::{Help, Wait, WaitKind};
 use crate::base::digest::Digest;
 use crate::base::ids::NodeName;
@@ -43,7 +44,8 @@ pub(super) fn add_advice(state: &State, view: &ClusterView, waits: &mut Vec<Wait
             let names = format_names(&names);
             let detail = format!("the binary that is installed on {names} is not running yet");
             let wait = Wait::new(WaitKind::Offer, "new_binary", None, detail);
-            waits.push(wait.help(help.when, help.command));
+            let help = vec![help];
+            waits.push(Wait { help, ..wait });
         }
     }
 }
@@ -82,14 +84,14 @@ fn roll_help(
     let mut running = databases.filter(|database| database.digest == Some(digest));
     let reported = running.find_map(|database| database.version.clone());
     let version = version_of(state, digest).or(reported);
-    let version = version.as_deref().unwrap_or("VERSION");
+    let version = version.as_deref().unwrap_or("VERSION").to_owned();
     let sample = view.fresh_sample(&source.name);
     let file = sample.and_then(|sample| sample.remarks.replaced_binary.as_deref());
-    let file = file.unwrap_or("FILE");
-    let mut command = format!("aegis-updates roll {version} --file {file} --allow-drift");
-    if names.len() < state.nodes.len() {
-        command += &format!(" --nodes {}", names.join(","));
-    }
+    let file = file.unwrap_or("FILE").to_owned();
     let when = format!("on {}, to start the installed binary", source.name);
-    Help { when, command }
+    let mut help = Remedy::RollFile { version, file }.help(when);
+    if names.len() < state.nodes.len() {
+        help.command += &format!(" --nodes {}", names.join(","));
+    }
+    help
 }

@@ -4,11 +4,9 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::remedy::Remedy;
 use crate::base::ids::{NodeName, PlanId};
 
-/// The command that replaces an irreversible release with a newer one when a rollback is
-/// impossible.
-pub(crate) const ROLL_FORWARD_COMMAND: &str = "aegis-updates roll VERSION --irreversible --instead";
 /// The command that saves a join token in a file that only its owner can read.
 pub(super) const JOIN_TOKEN_COMMAND: &str = "(umask 077; aegis-updates cluster join-token > FILE)";
 
@@ -48,12 +46,40 @@ pub enum WaitKind {
 }
 
 /// A suggested command and when to use it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Help {
     /// When or why to run the command, such as `to roll back to 1.2.0`.
     pub when: String,
     /// The command line. Placeholders are in capitals.
     pub command: String,
+    /// `None` if no other advice depends on the command, and after deserialization.
+    #[serde(skip)]
+    pub(crate) remedy: Option<Remedy>,
+}
+
+/// Ignores the remedy, so that a suggestion equals its deserialized copy.
+impl PartialEq for Help {
+    fn eq(&self, other: &Self) -> bool {
+        self.when == other.when && self.command == other.command
+    }
+}
+
+impl Help {
+    pub(crate) fn new(when: impl Into<String>, command: impl Into<String>) -> Self {
+        Self {
+            when: when.into(),
+            command: command.into(),
+            remedy: None,
+        }
+    }
+
+    pub(crate) fn is_roll(&self) -> bool {
+        use Remedy::{Roll, RollFile, RollFixed, RollForward};
+        matches!(
+            self.remedy,
+            Some(Roll { .. } | RollFile { .. } | RollFixed | RollForward)
+        )
+    }
 }
 
 impl Wait {
@@ -117,34 +143,37 @@ impl Wait {
         self
     }
 
-    /// Adds a suggested command.
+    /// Adds a suggested command that is shown as it is. Prefer `suggest` if it has a `Remedy`.
     pub fn help(mut self, when: impl Into<String>, command: impl Into<String>) -> Self {
-        self.help.push(Help {
-            when: when.into(),
-            command: command.into(),
-        });
+        self.help.push(Help::new(when, command));
+        self
+    }
+
+    /// Adds a suggested command that `attention::explain` may adjust.
+    pub(crate) fn suggest(mut self, when: impl Into<String>, remedy: Remedy) -> Self {
+        self.help.push(remedy.help(when));
         self
     }
 
     /// Suggests rolling forward, for an irreversible plan that can no longer be rolled back.
     pub fn help_roll_forward(self) -> Self {
-        self.help("to roll forward to a newer release", ROLL_FORWARD_COMMAND)
+        self.suggest("to roll forward to a newer release", Remedy::RollForward)
     }
 
     /// Suggests starting the daemon of an unreachable host, or removing the host if it is lost.
     pub fn help_unreachable_host(self, node: &NodeName) -> Self {
-        self.help(
+        self.suggest(
             format!("on {node}, if the host is up"),
-            "systemctl start aegis-updates",
+            Remedy::StartDaemon(node.clone()),
         )
         .help_lost_host(node)
     }
 
     /// Suggests removing a permanently lost host from the cluster.
     pub fn help_lost_host(self, node: &NodeName) -> Self {
-        self.help(
+        self.suggest(
             format!("if the host of {node} is permanently lost"),
-            format!("aegis-updates cluster remove {node}"),
+            Remedy::RemoveNode(node.clone()),
         )
     }
 }

@@ -3,7 +3,7 @@
 //! Most functions build a `Wait`, and the other modules of `advice` determine when each applies.
 //! The helpers at the end describe plans and versions. `WaitKind::Passing` clears automatically,
 //! `NeedsPerson` needs an operator, and `Offer` is informational. `then` sets what happens next,
-//! and `help` adds a suggested command.
+//! and `help` or `suggest` adds a suggested command.
 //!
 //! Codes are part of the API, so some use other terms: `silent` is unreachable, `watched` is
 //! observe-only and `gate` is a safety check.
@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 
 use semver::Version;
 
+use super::remedy::Remedy;
 use super::wait::JOIN_TOKEN_COMMAND;
 pub use super::wait::{Help, Wait, WaitKind};
 use crate::access::replacement::Replacement;
@@ -84,10 +85,8 @@ pub(crate) fn two_nodes(voter: &str) -> Wait {
 pub(crate) fn new_settings(nodes: &[&str]) -> Wait {
     let names = format_names(nodes);
     let detail = format!("the next restart or roll applies changed settings to {names}");
-    Wait::new(WaitKind::Offer, "new_settings", None, detail).help(
-        "to apply them now",
-        format!("aegis-updates restart --nodes {}", nodes.join(",")),
-    )
+    Wait::new(WaitKind::Offer, "new_settings", None, detail)
+        .suggest("to apply them now", Remedy::restart(nodes))
 }
 
 /// Describes the part of staging that a node is in. Only an update downloads a binary.
@@ -165,7 +164,7 @@ pub(crate) fn host_check_failing(node: &NodeName, problem: &str) -> Wait {
         .then(format!(
             "no other node is updated until this is resolved. The checks are defined in config.toml on {node}, which is reread for each attempt"
         ))
-        .help("to roll back instead", "aegis-updates rollback")
+        .suggest("to roll back instead", Remedy::Rollback(None))
 }
 
 /// The queried member was restored from an older copy of its data.
@@ -178,9 +177,9 @@ pub fn outdated(node: &NodeName) -> Wait {
             "only if `status` on an intact voter advises it, there, with every daemon stopped",
             "aegis-updates cluster recover",
         )
-        .help(
+        .suggest(
             "on a host that has a quorum",
-            format!("aegis-updates cluster remove {node}"),
+            Remedy::RemoveNode(node.clone()),
         )
         .help("then, there", JOIN_TOKEN_COMMAND)
         .help(
@@ -314,10 +313,7 @@ pub fn cancelling(plan: &Plan) -> Wait {
     let detail = "the plan is being cancelled; any node in progress is finished first";
     Wait::transient("cancelling", &plan.id, detail)
         .then("the plan then ends")
-        .help(
-            "to roll it back now",
-            format!("aegis-updates rollback {}", plan.id),
-        )
+        .suggest("to roll it back now", Remedy::Rollback(Some(plan.id)))
 }
 
 /// Reports why the plan failed to roll back, if it did. The plan's own detail may only name the
@@ -417,10 +413,7 @@ pub(crate) fn state_diverged(node: &NodeName) -> Wait {
     let detail = format!("the cluster state on {node} has diverged from the other members");
     Wait::needs_operator("other_records", node, detail)
         .then("its disk may be damaged, so it should rejoin the cluster")
-        .help(
-            "first, remove it",
-            format!("aegis-updates cluster remove {node}"),
-        )
+        .suggest("first, remove it", Remedy::RemoveNode(node.clone()))
         .help(
             format!(
                 "then, on {node}, stop the daemon, clear its node.data_dir and use a new join token"
@@ -489,7 +482,14 @@ pub(crate) fn release_available(
         )),
         None => wait,
     };
-    wait.help("to roll it", format!("aegis-updates roll {version}"))
+    wait.suggest(
+        "to roll it",
+        Remedy::Roll {
+            version: version.to_string(),
+            allow_downgrade: false,
+            allow_drift: false,
+        },
+    )
 }
 
 /// `nodes` still run a revoked release. `scheduled_rollbacks` lists those that will be rolled back

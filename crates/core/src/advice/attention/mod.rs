@@ -18,6 +18,7 @@ use self::nodes::{changed_settings, node_wait, observe_only_wait, settings_wait}
 use self::releases::{disputed_release_waits, new_release_wait, revoked_release_waits};
 use self::versions::{failed_rollback_wait, mixed_versions_wait};
 use super::hosts::unreachable_wait;
+use super::remedy::Remedy;
 use super::wait_reasons::{Help, Wait, WaitKind};
 use super::{
     data_advice, degraded, delays, down_hosts, group_problems, outage, paused, replaced_binaries,
@@ -122,11 +123,11 @@ fn name_unit_instances(state: &State, waits: &mut [Wait]) {
     fn host_of(node: &Node) -> Option<&str> {
         node.peer.rsplit_once(':').map(|(host, _)| host)
     }
-    let helps = waits.iter_mut().flat_map(|wait| &mut wait.help);
-    for help in helps.filter(|help| help.command == "systemctl start aegis-updates") {
-        // The condition starts with `on NODE,`.
-        let name = help.when.split([' ', ',']).nth(1);
-        let Some(node) = name.and_then(|name| state.nodes.get(&name.parse().ok()?)) else {
+    for help in waits.iter_mut().flat_map(|wait| &mut wait.help) {
+        let Some(Remedy::StartDaemon(name)) = &help.remedy else {
+            continue;
+        };
+        let Some(node) = state.nodes.get(name) else {
             continue;
         };
         let mut others = state.nodes.values().filter(|it| it.name != node.name);
@@ -144,13 +145,9 @@ fn apply_no_return(state: &State, waits: &mut Vec<Wait>) {
         .filter(|plan| plan.is_irreversible() || plan.past_point_of_no_return)
     {
         if plan.past_point_of_no_return {
-            let rollback_commands = [
-                "aegis-updates rollback".to_owned(),
-                format!("aegis-updates rollback {}", plan.id),
-            ];
+            let rollbacks = [None, Some(plan.id)].map(|id| Some(Remedy::Rollback(id)));
             for wait in waits.iter_mut() {
-                wait.help
-                    .retain(|help| !rollback_commands.contains(&help.command));
+                wait.help.retain(|help| !rollbacks.contains(&help.remedy));
             }
         }
         waits.push(wait_reasons::no_return(plan));
@@ -160,10 +157,6 @@ fn apply_no_return(state: &State, waits: &mut Vec<Wait>) {
 /// Suggests restoring the database backups after a point of no return, or retrying a restore that
 /// failed.
 fn suggest_restore(state: &State, waits: &mut [Wait]) {
-    let restore_help = |when: &str, plan| Help {
-        when: when.to_owned(),
-        command: format!("aegis-updates rollback {plan} --restore"),
-    };
     // A failed restore is reported only while no plan is active.
     let idle_nodes = state
         .nodes
@@ -176,36 +169,33 @@ fn suggest_restore(state: &State, waits: &mut [Wait]) {
         plan.past_point_of_no_return && restore_backups::backups(state, plan).is_ok()
     });
     for wait in waits {
-        let suggests_roll =
-            |restore_help: &Help| restore_help.command.starts_with("aegis-updates roll ");
         if let Some((node, (plan, node_status))) = restore_failure {
             // No release can run on a partially restored backup.
-            wait.help
-                .retain(|restore_help| !suggests_roll(restore_help));
+            wait.help.retain(|help| !help.is_roll());
             if wait.subject.as_deref() == Some(node.name.as_str()) {
                 if let progress::Status::NeedsOperator { detail, .. } = node_status {
                     wait.detail =
                         format!("{} is down because its restore failed: {detail}", node.name);
                 }
-                wait.help.push(restore_help("to retry the restore", plan));
+                wait.help
+                    .push(Remedy::Restore(plan).help("to retry the restore"));
             }
         } else if let Some(plan) = restorable_plan
-            && wait.help.iter().any(suggests_roll)
+            && wait.help.iter().any(Help::is_roll)
         {
-            wait.help.push(restore_help(
-                "to restore the database backups, losing newer writes",
-                plan.id,
-            ));
+            let when = "to restore the database backups, losing newer writes";
+            wait.help.push(Remedy::Restore(plan.id).help(when));
         }
     }
 }
 
-/// Returns the names that a wait mentions: its subject and the last argument of each suggested
-/// command.
+/// Returns the names that a wait mentions: its subject and the nodes to retry or remove.
 fn mentioned_names(wait: &Wait) -> impl Iterator<Item = &str> {
-    let arguments = wait.help.iter();
-    let arguments = arguments.filter_map(|help| help.command.split(' ').next_back());
-    wait.subject.as_deref().into_iter().chain(arguments)
+    let nodes = wait.help.iter().filter_map(|help| match &help.remedy {
+        Some(Remedy::RetryNode(node) | Remedy::RemoveNode(node)) => Some(node.as_str()),
+        _ => None,
+    });
+    wait.subject.as_deref().into_iter().chain(nodes)
 }
 
 /// Removes redundant waits. While one node is out of service, most checks block the next node for

@@ -1,7 +1,8 @@
 //! Reports the problems of single nodes, such as an unreachable daemon or an unhealthy database.
 
 use super::versions::running_digests;
-use crate::advice::wait_reasons::{Help, Wait};
+use crate::advice::remedy::Remedy;
+use crate::advice::wait_reasons::Wait;
 use crate::advice::{degraded, down_hosts, mixed_versions, wait_reasons};
 use crate::base::ids::NodeName;
 use crate::base::limits::{HEALTH_AGE_MAX, STUCK_AFTER};
@@ -47,8 +48,6 @@ pub(super) fn node_wait(state: &State, view: &ClusterView, node: &Node) -> Optio
     is_out_of_rotation.then(|| wait_reasons::out_of_rotation(name))
 }
 
-const ROLL_COMMAND: &str = "aegis-updates roll VERSION";
-
 /// Describes an unhealthy database, and suggests the rollback or release that could repair it.
 fn database_down_wait(
     state: &State,
@@ -80,10 +79,9 @@ fn database_down_wait(
         wait = wait.help_roll_forward();
     }
     let remedies = match state.active_plan() {
-        Some(plan) if plan.cancelling => vec![Help {
-            when: "to roll it back now".to_owned(),
-            command: format!("aegis-updates rollback {}", plan.id),
-        }],
+        Some(plan) if plan.cancelling => {
+            vec![Remedy::Rollback(Some(plan.id)).help("to roll it back now")]
+        }
         Some(_) => Vec::new(),
         // A rollback cannot repair a problem of the host, but it can repair one of the data.
         None if sample.remarks.problem.is_some()
@@ -97,34 +95,31 @@ fn database_down_wait(
     let can_roll = state.active_plan().is_none() && degraded::can_start_plan(state, view);
     let rollback_loses_data = !sample.remarks.data.rollback_loses.is_empty();
     if can_roll && rollback_loses_data {
-        wait = wait.help(
+        wait = wait.suggest(
             "if you have a fixed release, to keep all data",
-            ROLL_COMMAND,
+            Remedy::RollFixed,
         );
     }
     // The release is not necessarily the cause of the failure.
-    for help in remedies {
-        wait = wait.help(
-            format!("if the release is the cause, {}", help.when),
-            help.command,
-        );
+    for mut help in remedies {
+        help.when = format!("if the release is the cause, {}", help.when);
+        wait.help.push(help);
     }
     // A plan left the node down, and the binary that a rollback returns to may fail as well.
     let suggests_release = wait
         .help
         .iter()
-        .any(|it| it.command.starts_with(ROLL_COMMAND));
+        .any(|it| matches!(it.remedy, Some(Remedy::RollFixed | Remedy::RollForward)));
     if can_roll
         && node.slot.is_some()
         && !suggests_release
         && sample.remarks.changed_settings.is_none()
     {
-        wait = wait.help("if you have a fixed release", ROLL_COMMAND);
+        wait = wait.suggest("if you have a fixed release", Remedy::RollFixed);
     }
     // A later plan has freed its slot without starting it, so no rollback includes it any more.
     if can_roll && sample.drained && wait.help.len() == 1 {
-        let restart = format!("aegis-updates restart --nodes {}", node.name);
-        wait = wait.help("to start it", restart);
+        wait = wait.suggest("to start it", Remedy::restart(&[node.name.as_str()]));
     }
     wait
 }

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::advice::wait_reasons::{Wait, WaitKind};
+use crate::advice::remedy::Remedy;
+use crate::advice::wait_reasons::{Help, Wait, WaitKind};
 use crate::advice::{mixed_versions, wait_reasons};
 use crate::base::digest::Digest;
 use crate::base::ids::NodeName;
@@ -47,8 +48,7 @@ pub(super) fn mixed_versions_wait(state: &State, view: &ClusterView) -> Option<W
         if wait.help.is_empty() && no_return::passed(state).next().is_some() {
             wait = wait.help_roll_forward();
         }
-        let is_roll = |command: &str| command.starts_with("aegis-updates roll ");
-        if wait.help.iter().any(|help| is_roll(&help.command)) {
+        if wait.help.iter().any(Help::is_roll) {
             wait.next = omitted_nodes_note(state, &running_digests);
         }
     }
@@ -122,10 +122,7 @@ pub(super) fn failed_rollback_wait(state: &State, view: &ClusterView) -> Option<
         data.rollback_needs_skip_rehearsal || !data.rollback_loses.is_empty()
     });
     Some(if needs_flags {
-        wait.help(
-            "to roll back anyway",
-            format!("aegis-updates rollback {}", update.id),
-        )
+        wait.suggest("to roll back anyway", Remedy::Rollback(Some(update.id)))
     } else {
         wait
     })

@@ -8,6 +8,7 @@
 use super::fixture::{Fixture, name};
 use crate::advice::attention::explain;
 use crate::advice::hosts::host_working_wait;
+use crate::advice::remedy::Remedy;
 use crate::advice::wait_reasons::{Wait, WaitKind, plan_detail};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
@@ -351,15 +352,15 @@ fn suggested_plan_allows_drift_only_if_it_includes_that_node() {
     let mut fixture = Fixture::with_nodes(3);
     set_running(&mut fixture, 2, "1.0.0", b"old");
     fixture.node(2).database.installed = Some(Digest::of(b"new"));
-    for (command, flag) in [
-        ("roll VERSION", " --allow-drift"),
-        ("restart --nodes n3", ""),
+    for (remedy, command) in [
+        (Remedy::RollFixed, "roll VERSION --allow-drift"),
+        (Remedy::restart(&["n3"]), "restart --nodes n3"),
     ] {
         let command = format!("aegis-updates {command}");
         let wait = Wait::new(WaitKind::NeedsPerson, "database_down", None, String::new());
-        let mut waits = [wait.help("to repair it", command.clone())];
+        let mut waits = [wait.suggest("to repair it", remedy)];
         crate::advice::degraded::add_flags(&fixture.state, &fixture.view, &mut waits);
-        assert_eq!(commands(&waits[0]), [command + flag]);
+        assert_eq!(commands(&waits[0]), [command]);
     }
 }
 

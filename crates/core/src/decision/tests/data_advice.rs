@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::fixture::{Fixture, PLAN, name};
 use crate::advice::attention::explain;
 use crate::advice::data_advice::add_rollback_flags;
+use crate::advice::remedy::Remedy;
 use crate::advice::wait::{Wait, WaitKind};
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
@@ -191,7 +192,7 @@ fn reported_cause_outranks_the_text_of_a_refusal() {
         refuse_rollback(&mut fixture, 1, "vault");
         sample(&mut fixture, 1).remarks.data.rollback_needs_login = Some(needs_login);
         let refusal = Wait::needs_operator("rollback_failed", &name(1), text);
-        let mut waits = [refusal.help("to roll back", format!("aegis-updates rollback {PLAN}"))];
+        let mut waits = [refusal.suggest("to roll back", Remedy::Rollback(Some(PLAN)))];
         add_rollback_flags(&fixture.view, &mut waits);
         assert_eq!(waits[0].help.len(), helps);
     }
@@ -203,7 +204,7 @@ fn rollback_refused_for_a_login_lists_the_plain_retry_first() {
         let mut fixture = cluster(1, Status::Failed);
         refuse_rollback(&mut fixture, 1, "vault");
         let refusal = Wait::needs_operator("rollback_failed", &name(1), why.to_string());
-        let mut waits = [refusal.help("to roll back", format!("aegis-updates rollback {PLAN}"))];
+        let mut waits = [refusal.suggest("to roll back", Remedy::Rollback(Some(PLAN)))];
         add_rollback_flags(&fixture.view, &mut waits);
         assert_eq!(
             commands(&waits[0]),
