@@ -4,6 +4,8 @@
 //! journal, whose stored form is fixed. The phrases here are copies of what released builds wrote,
 //! and never change. New code carries a type instead of adding to this module.
 
+use std::ops::Range;
+
 use crate::fleet::observation::Outlook;
 use crate::plans::data_policy::REVIEW_PAUSE;
 
@@ -65,13 +67,38 @@ pub(crate) fn without_rollback_notice(message: &str) -> String {
         )
 }
 
-/// Returns the offsets at which an embedded cause may start, and those at which it may end. The state
-/// and the journal store a node's failure inside other messages, without marking it.
-pub fn cause_bounds(message: &str) -> (Vec<usize>, Vec<usize>) {
-    let starts = separators(message, &[": ", "; "]).into_iter();
+/// Returns the failing check in a host's `Remarks::problem`, without its cause.
+pub fn failing_check(problem: &str) -> &str {
+    problem.split_once(": ").map_or(problem, |(check, _)| check)
+}
+
+/// Returns whether a message embeds the stored `cause`.
+pub fn has_cause(message: &str, cause: &str) -> bool {
+    message.contains(cause)
+}
+
+/// Removes the cause from a message, if the plan's stored detail has it too.
+pub fn without_shared_cause<'a>(message: &'a str, plan_detail: &str) -> &'a str {
+    match message.split_once(": ") {
+        Some((subject, cause)) if has_cause(plan_detail, cause) => subject,
+        _ => message,
+    }
+}
+
+/// Finds the first run of clauses of at least `min_length` bytes that a `known` message has too. The
+/// first clause names the subject, and never counts. The state and the journal store a node's failure
+/// inside other messages, without marking it.
+pub fn repeated_cause(message: &str, known: &[String], min_length: usize) -> Option<Range<usize>> {
     let mut ends = separators(message, &["; ", " (for "]);
     ends.push(message.len());
-    (starts.map(|at| at + ": ".len()).collect(), ends)
+    let starts = separators(message, &[": ", "; "]).into_iter();
+    starts.map(|at| at + ": ".len()).find_map(|start| {
+        let is_known = |end: usize| {
+            end >= start + min_length && known.iter().any(|it| has_cause(it, &message[start..end]))
+        };
+        let end = ends.iter().rfind(|end| is_known(**end))?;
+        Some(start..*end)
+    })
 }
 
 /// Returns the offsets of `patterns` outside commands and quoted logs.

@@ -2,6 +2,7 @@
 
 use aegis_updates_core::advice::wait_reasons;
 use aegis_updates_core::plans::progress;
+use aegis_updates_core::released_text::failing_check;
 use aegis_updates_core::state_machine::restart::version_of;
 use aegis_updates_core::state_machine::state::State;
 
@@ -117,8 +118,8 @@ fn failing_soak_check<'a>(node: &Node, hosts: &'a Hosts, state: &State) -> Optio
         .filter(|_| is_soaking)?
         .sample
         .as_ref()?;
-    // Keep only the part before the colon. `explain` shows the details.
-    sample.remarks.problem.as_deref()?.split(": ").next()
+    // `explain` shows the cause.
+    sample.remarks.problem.as_deref().map(failing_check)
 }
 
 /// Describes a node from its health alone, and returns how long it has been in that state. Used

@@ -40,17 +40,11 @@ impl Repeats {
 
     /// Replaces the first long run of known clauses. The first clause names the subject, and stays.
     fn without_known_cause(&self, message: &str) -> String {
-        let (starts, ends) = released_text::cause_bounds(message);
-        for start in starts {
-            let is_known = |end: &&usize| {
-                **end >= start + LONG_CAUSE
-                    && self.0.iter().any(|it| it.contains(&message[start..**end]))
-            };
-            if let Some(&end) = ends.iter().rfind(is_known) {
-                return format!("{}see above{}", &message[..start], &message[end..]);
-            }
+        let mut shortened = message.to_owned();
+        if let Some(cause) = released_text::repeated_cause(message, &self.0, LONG_CAUSE) {
+            shortened.replace_range(cause, "see above");
         }
-        message.to_owned()
+        shortened
     }
 }
 

@@ -8,7 +8,7 @@ use aegis_updates_core::advice::wait_reasons::ROLLBACK_FAILED;
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::plans::spec::{Binary, Kind};
-use aegis_updates_core::released_text::explain_code;
+use aegis_updates_core::released_text::{explain_code, has_cause, without_shared_cause};
 
 use crate::commands::{drain, status};
 
@@ -41,7 +41,7 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
         PlanStatus::Paused
             if summary
                 .zip(detail.as_ref())
-                .is_some_and(|(summary, why)| summary.headline.contains(why)) =>
+                .is_some_and(|(summary, why)| has_cause(&summary.headline, why)) =>
         {
             format!("{id} is paused.")
         }
@@ -125,19 +125,11 @@ fn without_outcome(summary: &Summary, plan: &Plan) -> Summary {
     if let Some(update) = &mut rest.newest_update {
         update.in_quarantine &= update.plan != plan.id;
     }
-    for wait in rest
-        .waits
-        .iter_mut()
-        .filter(|wait| wait.code == ROLLBACK_FAILED)
-    {
-        if let Some((what, why)) = wait.detail.split_once(": ")
-            && plan
-                .detail
-                .as_ref()
-                .is_some_and(|detail| detail.contains(why))
+    for wait in &mut rest.waits {
+        if wait.code == ROLLBACK_FAILED
+            && let Some(detail) = &plan.detail
         {
-            let length = what.len();
-            wait.detail.truncate(length);
+            wait.detail = without_shared_cause(&wait.detail, detail).to_owned();
         }
     }
     rest

@@ -33,7 +33,11 @@ use crate::http::call::{Call, truncate_input};
 use crate::http::error::Problem;
 use crate::http::error_kind::Kind;
 
-const GIVEN_URL: &str = "the given URL";
+/// Where the URL of an unsigned release came from.
+enum UrlOrigin {
+    Request,
+    ReleaseSource,
+}
 
 /// A release, and where its URL and digest came from.
 pub struct Resolved {
@@ -123,7 +127,7 @@ async fn resolve_signed(
                 version,
                 explicit_url.clone(),
                 explicit_digest,
-                GIVEN_URL,
+                UrlOrigin::Request,
             )
             .await;
         }
@@ -193,7 +197,7 @@ async fn resolve_signed(
                 version,
                 explicit_url,
                 explicit_digest,
-                GIVEN_URL,
+                UrlOrigin::Request,
             );
             Ok(Resolved {
                 metadata,
@@ -256,7 +260,15 @@ async fn resolve_unsigned(
     archive: Option<Digest>,
 ) -> Result<Resolved, Problem> {
     if let Some(url) = explicit_url {
-        return release_from_url(call, state, version, url, explicit_digest, GIVEN_URL).await;
+        return release_from_url(
+            call,
+            state,
+            version,
+            url,
+            explicit_digest,
+            UrlOrigin::Request,
+        )
+        .await;
     }
     if let Some(previous) =
         find_previous_release(call, state, &version, explicit_digest, archive).await?
@@ -274,7 +286,7 @@ async fn resolve_unsigned(
                 version,
                 url,
                 explicit_digest,
-                "the release source",
+                UrlOrigin::ReleaseSource,
             )
             .await
         }
@@ -370,7 +382,7 @@ async fn release_from_url(
     version: Version,
     url: String,
     explicit_digest: Option<Digest>,
-    url_origin: &str,
+    url_origin: UrlOrigin,
 ) -> Result<Resolved, Problem> {
     // Check the allowlist first, so that the daemon never reads from a URL that the plan could not
     // use.
@@ -382,11 +394,10 @@ async fn release_from_url(
             published.map_err(|why| Kind::NoDigest.problem(format!("{why:#}")))?
         }
     };
-    let is_given_upload = url_origin == GIVEN_URL && url.starts_with("upload:");
+    let is_upload = url.starts_with("upload:");
     let mut url = url;
     // The digest may be that of an archive. The client has already resolved that of an upload.
-    let is_resolved =
-        url.starts_with("upload:") || archive_digest(&url).is_some_and(|archive| archive != sha256);
+    let is_resolved = is_upload || archive_digest(&url).is_some_and(|archive| archive != sha256);
     if !is_resolved {
         let request = InspectRequest {
             url: url.clone(),
@@ -407,10 +418,10 @@ async fn release_from_url(
         explicit_digest.map_or("the checksum file next to it", |_| "the given digest");
     Ok(Resolved::new(
         Release::plain(version, url, sha256),
-        if is_given_upload {
-            "the uploaded file".to_owned()
-        } else {
-            format!("{url_origin} and {digest_origin}")
+        match url_origin {
+            UrlOrigin::Request if is_upload => "the uploaded file".to_owned(),
+            UrlOrigin::Request => format!("the given URL and {digest_origin}"),
+            UrlOrigin::ReleaseSource => format!("the release source and {digest_origin}"),
         },
     ))
 }
