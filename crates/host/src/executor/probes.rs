@@ -39,6 +39,7 @@ impl Executor {
         let identity = found.map(|running| running.identity);
         let mut manager_state = self.process.manager_status().await;
         let is_locked = identity.is_none() && self.is_locked().await;
+        manager_state.is_start_locked = is_locked;
         if !is_locked {
             manager_state.failure = self.crashes.observe(&*self.process, identity).await;
         }
@@ -230,7 +231,7 @@ impl Executor {
                     parts.extend(hold.clone());
                     parts.extend(self.follower.as_ref().and_then(|it| it.problem()));
                     // During a step or a start lock, the daemon starts the database itself.
-                    if hold.is_none() && ledger.step().is_none() && detail != LOCKED_DETAIL {
+                    if hold.is_none() && ledger.step().is_none() && !probe.manager.is_start_locked {
                         parts.extend(self.process.start_advice());
                     }
                     Some(parts.join("; "))
