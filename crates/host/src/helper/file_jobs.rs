@@ -5,6 +5,9 @@
 //! copy is missing. It never changes the copy, so it can be repeated after a crash. It saves
 //! nothing itself: the core's `data::procedure` runs `Save` first, to keep the files that it replaces.
 //!
+//! There is one exception. If a release with stored format 2 was interrupted in a restore, the first job
+//! that calls `Location::store`, even `List`, moves the remaining files into the data directory.
+//!
 //! For each path that differs from the copy, the first matching row applies:
 //!
 //! | Path | `Action` |

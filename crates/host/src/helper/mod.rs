@@ -13,10 +13,13 @@
 //! | `Listen` | `listener` | Delivers the peers' writes to the database | No |
 //! | All others | | None. They inspect the host, or change a service or a binary | No |
 //!
+//! Any job that opens the copies for changes may also finish an earlier release's restore
+//! (`Location::store`).
+//!
 //! A helper can outlive its daemon, and the next daemon may start the database. Two rules guard
 //! against such a leftover helper:
 //!
-//! - Jobs on the copies run one at a time (`lock_copies`).
+//! - The jobs that lock the copies run one at a time (`lock_copies`).
 //! - A job is cancelled once its file is deleted or its daemon has exited (`is_wanted`). A file job
 //!   then does not start, a trial stops, and an unfinished copy is discarded. A restore that has
 //!   started runs to its end under the lock.

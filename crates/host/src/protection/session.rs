@@ -7,8 +7,16 @@
 //! | `store`, `process` | The state file | Other tasks see only what is on disk |
 //! | `save`, `convert` | Add a copy | The live files are only read |
 //! | `trial` | A scratch copy | The binaries run in a sandbox |
-//! | `restore` | The live files | The start lock is taken first. See also `own_log` |
+//! | `restore` | The live files | The start lock is taken first |
 //! | `delete` | Removes a copy | The core names the copy |
+//!
+//! A database with its own replication log must never get old files (see `own_log`). For it, `restore`
+//! does not restore the requested copy, and succeeds in one of two ways:
+//!
+//! | The copy `copy.replaced()` | Meaning | Outcome |
+//! |---|---|---|
+//! | Exists | An earlier release may have begun this restore | Every live file is restored from that copy, which undoes it |
+//! | Does not exist | No file was replaced | Nothing changes, and a warning is logged |
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -37,7 +45,7 @@ use crate::helper::sandbox::Confinement;
 use crate::installation::start_lock;
 use crate::process::launch::Launch;
 use crate::process::{ProcessIdentity, RunningProcess};
-use crate::storage::files::{io_failure, run_blocking};
+use crate::storage::files::run_blocking;
 use crate::system::wall_clock::unix_ms;
 
 /// Exclusive access to the state of the data checks.
@@ -99,6 +107,7 @@ impl<'a> Session<'a> {
         let (memory, records) = (&self.protector.memory, &self.stored.records);
         memory.status.send_replace(records.status());
         memory.settings.send_replace(self.stored.settings.clone());
+        // The carry is withheld while a restart is in progress.
         let carry = records.restart.is_none().then(|| records.carry.clone());
         memory.carry.send_replace(carry);
         let next_expiry = Some(records.next_expiry_unix_ms);
@@ -111,17 +120,12 @@ impl<'a> Session<'a> {
     }
 
     pub(super) fn location_of(&self, launch: Option<&Launch>) -> Option<Location> {
-        let Protector {
-            adapter,
-            data_dir,
-            helper,
-            install,
-            ..
-        } = self.protector;
+        let (protector, install) = (self.protector, &self.protector.install);
+        let (configured, helper_dir) = (protector.data_dir.as_ref(), &protector.helper.directory);
         let binaries = install.shared().into_iter().chain([install.swap_path()]);
         Some(Location {
             binaries: binaries.map(PathBuf::from).collect(),
-            ..Location::find(adapter, data_dir.as_ref(), launch, &helper.directory)?
+            ..Location::find(&protector.adapter, configured, launch, helper_dir)?
         })
     }
 
@@ -133,10 +137,8 @@ impl<'a> Session<'a> {
         let path = location.path.clone();
         let is_inside = run_blocking(move || Store::open(&path).map(|it| it.is_in_data_dir()));
         // If the daemon's sandbox hides the directory of a database that has run, the helper checks.
-        if is_inside
-            .await
-            .unwrap_or(self.state.last_launch().is_some())
-        {
+        let has_run = self.state.last_launch().is_some();
+        if is_inside.await.unwrap_or(has_run) {
             self.protector.helper.tidy_store(location);
         }
     }
@@ -159,8 +161,7 @@ impl<'a> Session<'a> {
         models: Option<BTreeSet<String>>,
     ) -> Result<(), Unknown> {
         let install = self.protector.install.clone();
-        let locked = run_blocking(move || start_lock::lock(&install)).await;
-        locked.map_err(io_failure)?;
+        run_blocking(move || start_lock::lock(&install)).await?;
         self.file_job(FileJob::Restore { copy, models }).await
     }
 }
@@ -280,6 +281,7 @@ impl DataHost for Session<'_> {
             "converting data for the previous binary"
         );
         self.protector.memory.without_copies.send_replace(None);
+        // The export comes from the live database, unless a trial is given as its source.
         let Some(trial) = source else {
             let job = Job::Convert {
                 location: self.known_location()?,
@@ -339,9 +341,8 @@ impl DataHost for Session<'_> {
         let has_none = run_blocking(move || match source {
             Files::Live => scope.is_absent_from(&path),
             Files::Copy(copy) => Store::open(&path).is_ok_and(|store| {
-                store
-                    .files_of(&copy)
-                    .is_ok_and(|it| scope.is_absent_from(&it.directory))
+                let saved = store.files_of(&copy);
+                saved.is_ok_and(|it| scope.is_absent_from(&it.directory))
             }),
         });
         match has_none.await {

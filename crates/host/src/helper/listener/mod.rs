@@ -12,9 +12,19 @@
 //! | `Off` | Reach the database | Served | The process exits |
 //!
 //! The daemon holds the listener before a planned restart, and releases it after it has checked the
-//! data. A fence tells the daemon that nothing can write to the database in between. If the daemon
-//! stops renewing its lease, the listener counts as released and dismissed. `next_step` chooses what
-//! a released listener does.
+//! data. If the daemon stops renewing its lease, the listener counts as released and dismissed. A hold
+//! has no time limit: it ends once the listener is released and the database is up. `next_step`
+//! chooses what happens outside a hold.
+//!
+//! The daemon cannot see the phase. It reads these files through `Control`:
+//!
+//! | File | Exists | The daemon infers |
+//! |---|---|---|
+//! | `Flag::Open` | In `Standby` | The replay is over, and clients can connect |
+//! | `Flag::Active` | From the diversion to the end of the replay | Peers' writes come here |
+//! | The fence | From `Fenced` to the end of the hold | No new write can start, so one count is enough |
+//! | `Flag::Cut` | With the fence | A disconnected client's request may still change the data |
+//! | `Flag::Unfenced` | Instead of the fence | No fence will come, so it must count repeatedly |
 //!
 //! The listener never touches the database's files. A stored write is acknowledged only once it is on
 //! disk, and every outcome other than delivery in order is in the report that the daemon reads:
@@ -25,7 +35,9 @@
 //! | The queue or the disk is full | The peer receives an error | `dropped` |
 //! | The database rejects a write, or does not respond | It is set aside, and never sent twice | `rejected`, `in_doubt` |
 //! | The queue does not shrink | New writes overtake it | `reordered` |
-//! | The database stays down for `ABANDON_AFTER` | The queue is set aside for an operator | `interrupted` |
+//! | Still `Diverting`, outside a hold, `ABANDON_AFTER` after the dismissal | The queue is set aside for an operator | `interrupted` |
+//!
+//! In a hold, and in `Closing` or `Fenced`, the queue waits for the database indefinitely.
 
 mod clients;
 mod control;
@@ -69,7 +81,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The most disk space that stored writes may use. Further writes are refused.
 const STORE_BYTES_MAX: u64 = 256 << 20;
-/// How long a standby with stored writes waits for the database after the plan or the lease ends.
+/// How long a dismissed listener in `Diverting` waits for the database. It does not apply to a hold.
 const ABANDON_AFTER: Duration = Duration::from_secs(600);
 /// The mark (`SO_MARK`) of the listener's sockets. It exempts their connections from the rules, and
 /// distinguishes a diverted connection from the database's, which has the same port. It avoids the
@@ -173,7 +185,7 @@ impl State {
     }
 }
 
-/// What a released listener does next.
+/// What the listener does next, outside a hold.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     /// Nothing is stored, and the daemon wants the listener to stay.
@@ -182,6 +194,7 @@ enum Step {
     Exit,
     /// Sets the stored writes aside on disk, reports that, and exits.
     Abandon,
+    /// Delivers the stored writes if the database is up, and otherwise pauses briefly.
     Replay,
 }
 
@@ -311,24 +324,27 @@ impl Listener {
         }
     }
 
-    /// Refuses clients once they have waited too long, whichever step is slow.
+    /// Drives the timed transition within `Closing` and `Fenced`: new clients first wait, and after
+    /// `CLIENT_WAIT` they are refused. It runs beside the main loop, so a slow step cannot delay it.
     async fn expire_client_wait(&self) -> Result<()> {
         loop {
             sleep(RETRY_PAUSE).await;
             let rules = &mut self.state.lock().await.rules;
-            // Setting the same mode changes nothing until `CLIENT_WAIT` has passed.
+            // `set` keeps the mode, and replaces the waiting rule with a refusal once that is due.
             rules.set(rules.mode()).await?;
         }
     }
 
-    /// Keeps all writes from the database until the listener is released and the database is up.
-    async fn hold(&self, fence: u64) -> Result<()> {
+    /// Stores the peers' writes, and shuts clients out if the settings say so. Returns once the listener
+    /// is released and the database is up, however long that takes. `fence_number` lets the daemon tell
+    /// this hold's fence from an earlier one.
+    async fn hold(&self, fence_number: u64) -> Result<()> {
         let mut state = self.state.lock().await;
         state.is_overtaking = false;
         if self.settings.refuses_clients {
             state.divert(Mode::Closing).await?;
             drop(state);
-            self.raise_fence(fence).await?;
+            self.raise_fence(fence_number).await?;
         } else {
             state.divert(Mode::Diverting).await?;
             drop(state);
@@ -361,6 +377,8 @@ impl Listener {
         // A handshake may have completed since. If this fails, `settle` still reports the request.
         let _ = clients.disconnect(Duration::ZERO).await;
         let has_running_request = clients.settle().await;
+        // Aegis finishes a statement whose client is gone. The fence only excludes new requests, so it
+        // is raised anyway. `Cut` comes first, so that the daemon never sees the fence without it.
         self.control.set(Flag::Cut, has_running_request)?;
         Ok(self.control.raise_fence(number)?)
     }

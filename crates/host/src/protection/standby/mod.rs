@@ -1,14 +1,14 @@
 //! Watches a node for the length of a plan, and keeps a listener running once the plan restarts the
 //! node. The listener stores the writes that peers replicate while the database is down.
 //!
-//! Each pass over a watched node takes the first row that applies:
+//! Each pass over a watched node (`maintain`) tells the listener whether the plan wants it. It then
+//! takes the first row that applies. `is_idle` means that there is no hold and no write to deliver.
 //!
-//! | Listener | Held, or has writes to deliver | Plan | Action |
+//! | `Listener` | `is_idle` | Plan | Action |
 //! |---|---|---|---|
-//! | Running | Any | Any | Tell it whether the plan still needs it |
-//! | Not running | No | None | End the watch, unless a restart is in progress |
-//! | Has exited | Yes | Any | Start it again |
-//! | Has exited | No | Needs a listener | Start it again |
+//! | `Exited` or `NeverRan` | Yes | None | End the watch, unless a step or a restart is in progress |
+//! | `Exited` | No | Any | Start it again |
+//! | `Exited` | Yes | Wants a listener | Start it again |
 //! | Otherwise | | | Keep watching |
 //!
 //! This module never kills a listener or deletes a stored write. It only tells the listener that it
@@ -35,10 +35,18 @@ use super::session::Session;
 use super::state::{State, WriteHold};
 use crate::helper::Job;
 use crate::helper::listener::{Control, Settings};
-use crate::storage::files::io_failure;
 
 /// The least time between two starts of a listener that keeps failing.
 const RESTART_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The state of the listener's process during a watch.
+enum Listener {
+    /// The plan has not begun to restart this node. Only `start_standby` starts the first listener.
+    NeverRan,
+    Running,
+    /// It was dismissed, failed or was killed.
+    Exited,
+}
 
 impl Protector {
     /// Starts to watch the node, and waits until a listener runs. Returns its settings, which are the
@@ -51,7 +59,7 @@ impl Protector {
         let is_running = |control: &Control| control.listener_id().is_some();
         self.await_listener(&watched.listener, START_TIMEOUT, is_running)
             .await?;
-        standby.can_listen = true;
+        standby.has_listener_run = true;
         standby.observe().await;
         standby.save().await?;
         Ok(watched)
@@ -88,11 +96,11 @@ impl Protector {
             return Ok(());
         }
         let is_watched = self.standby().await?.watched.is_some();
-        if is_watched
-            || !self
-                .replicates(State::load(&self.helper).await?.replicates)
-                .await
-        {
+        let needs_watch = !is_watched && {
+            let state = State::load(&self.helper).await?;
+            self.replicates(state.replicates).await
+        };
+        if !needs_watch {
             self.standby().await?.cache.checked_plan = Some(plan);
             return Ok(());
         }
@@ -117,22 +125,24 @@ impl Standby<'_> {
             earlier => self.replace_settings(earlier, settings).await?,
         };
         self.watched = Some(watched.clone());
-        self.accepts_loss |= protector
-            .link
-            .active_plan()
-            .is_some_and(|plan| plan.accepts_loss);
+        // Locking refreshes the consent only for an existing watch. A new one gets its first value here.
+        let plan = protector.link.active_plan();
+        self.accepts_loss |= plan.is_some_and(|plan| plan.accepts_loss);
         self.observe().await;
         Ok(watched)
     }
 
     /// Lets the `earlier` watch's listener exit, and returns a watch with the new settings.
+    ///
+    /// The wait also ends, without an error, if that listener stores a write or outlasts
+    /// `START_TIMEOUT`. It then keeps its old settings, and the new ones apply to the next listener.
     async fn replace_settings(
         &self,
         earlier: Option<WriteHold>,
         settings: &Settings,
     ) -> Result<WriteHold, Unknown> {
         let (protector, control) = (self.protector, self.protector.control());
-        protector.helper.create_directory().map_err(io_failure)?;
+        protector.helper.create_directory()?;
         control.set_standby(false)?;
         let deadline = Instant::now() + START_TIMEOUT;
         while control.is_running() && control.is_finished() && Instant::now() < deadline {
@@ -168,10 +178,13 @@ impl Standby<'_> {
     /// Whether the listener is neither held nor has writes to deliver.
     fn is_idle(&self) -> bool {
         let control = self.protector.control();
-        control.is_finished() && (control.is_released() || !self.can_listen)
+        // A hold is the absence of the release file, which may also be absent before the first listener.
+        // `is_finished` means that the queue is empty, and that nobody is diverted or shut out.
+        let is_held = || !control.is_released() && self.has_listener_run;
+        control.is_finished() && !is_held()
     }
 
-    /// Restarts a listener that was killed, and ends the watch once nothing needs one.
+    /// Applies the table at the top of this file.
     async fn maintain(&mut self, plan: Option<ActivePlan>) -> Result<(), Unknown> {
         let Some(watched) = self.watched.clone() else {
             return Ok(());
@@ -179,31 +192,33 @@ impl Standby<'_> {
         let (protector, control) = (self.protector, self.protector.control());
         let is_wanted = plan.is_some_and(|plan| plan.needs_listener(self.restarted_by));
         control.set_standby(is_wanted)?;
-        let is_running = control.is_running();
+        let listener = match control.is_running() {
+            true => Listener::Running,
+            false if self.has_listener_run => Listener::Exited,
+            false => Listener::NeverRan,
+        };
         let is_idle = self.is_idle();
         if is_idle {
             self.collect_report().await?;
         }
-        if is_running {
-            return Ok(());
-        }
-        if is_idle && plan.is_none() {
-            if let Some(session) = Session::try_open(protector).await
-                && session?.state.hold.is_none()
-            {
-                self.end_watch();
+        match listener {
+            Listener::Exited | Listener::NeverRan if is_idle && plan.is_none() => {
+                // Waiting for the session while the record is locked could deadlock.
+                if let Some(session) = Session::try_open(protector).await
+                    && session?.state.hold.is_none()
+                {
+                    self.end_watch();
+                }
             }
-        } else if self.can_listen && (is_wanted || !is_idle) {
-            self.restart_listener(watched.listener).await?;
-        }
-        Ok(())
-    }
-
-    async fn restart_listener(&mut self, settings: Settings) -> Result<(), Unknown> {
-        let last_start = self.cache.restarted_at;
-        if last_start.is_none_or(|at| at.elapsed() >= RESTART_INTERVAL) {
-            self.cache.restarted_at = Some(Instant::now());
-            self.protector.helper.spawn(Job::Listen(settings)).await?;
+            Listener::Exited if !is_idle || is_wanted => {
+                let last_start = self.cache.restarted_at;
+                if last_start.is_none_or(|at| at.elapsed() >= RESTART_INTERVAL) {
+                    self.cache.restarted_at = Some(Instant::now());
+                    let job = Job::Listen(watched.listener);
+                    protector.helper.spawn(job).await?;
+                }
+            }
+            Listener::Running | Listener::Exited | Listener::NeverRan => {}
         }
         Ok(())
     }

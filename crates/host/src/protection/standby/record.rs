@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use crate::protection::Protector;
 use crate::protection::state::{State, WriteHold};
-use crate::storage::files::{self, io_failure, run_blocking};
+use crate::storage::files::{self, run_blocking};
 use crate::storage::json_file;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -30,11 +30,13 @@ use crate::storage::json_file;
 pub struct Record {
     /// Set while the node is watched.
     pub(super) watched: Option<WriteHold>,
-    /// A listener has run, so one that is missing is started again.
-    pub(super) can_listen: bool,
+    /// A listener has run during this watch, so one that is missing is started again.
+    #[serde(rename = "can_listen")]
+    pub(super) has_listener_run: bool,
     /// The last plan that stopped the database.
     pub restarted_by: Option<PlanId>,
-    /// The plan has consent to lose replicated writes.
+    /// The plan has consent to lose replicated writes. During a watch it follows the active plan. It
+    /// keeps its last value after the plan, for losses that are found later, until `end_watch`.
     pub(super) accepts_loss: bool,
     pub(super) watch: Watch,
     /// The findings for the node's next `Replay`.
@@ -68,7 +70,8 @@ impl Protector {
         self.helper.directory.join("standby.json")
     }
 
-    /// Locks the record, and loads it on first use.
+    /// Locks the record, and loads it on first use. During a watch, it also refreshes `accepts_loss`,
+    /// so that whoever notes a loss uses the plan's current consent.
     pub(in crate::protection) async fn standby(&self) -> Result<Standby<'_>, Unknown> {
         let mut cache = self.memory.standby.lock().await;
         if cache.stored.is_none() {
@@ -101,7 +104,7 @@ impl Protector {
         }
         // An earlier release keeps no record for its listener.
         if state.hold.is_some() {
-            (record.watched, record.can_listen) = (state.hold, true);
+            (record.watched, record.has_listener_run) = (state.hold, true);
         }
         Ok(Cache {
             record,
@@ -127,7 +130,7 @@ impl Standby<'_> {
                 true => files::remove_durably(&path),
                 false => json_file::write(&path, &record),
             });
-            saved.await.map_err(io_failure)?;
+            saved.await?;
             self.cache.stored = content;
         }
         Ok(())
