@@ -184,6 +184,10 @@ pub struct ManagerStatus {
     /// The manager is known to have started the process on request or at boot, and not after a crash.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub started_on_request: bool,
+    /// No process runs, and the binary's execute permission was removed to delay its start. The
+    /// executor sets this for its own advice, so traces omit it.
+    #[serde(skip)]
+    pub is_start_locked: bool,
     /// A change that a restart would apply and a rollback could not undo. It blocks a plan unless
     /// the operator passes `--allow-drift`.
     pub drift: Option<String>,

@@ -33,7 +33,7 @@ impl Adapter {
 impl Session<'_> {
     /// Skips the restore of `copy`. If an earlier release began it, the files that it replaced are
     /// put back, so that the member has its whole log.
-    pub(super) async fn cancel_restore(&mut self, copy: &CopyId) -> Result<(), Unknown> {
+    pub(super) async fn undo_or_skip_restore(&mut self, copy: &CopyId) -> Result<(), Unknown> {
         let replaced = copy.replaced();
         if self.copies().await?.iter().any(|it| it.id == replaced) {
             return self.restore_files(replaced, None).await;

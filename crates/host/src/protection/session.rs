@@ -357,7 +357,7 @@ impl DataHost for Session<'_> {
         models: Option<&BTreeSet<String>>,
     ) -> Result<(), Unknown> {
         if self.protector.adapter.has_own_log() {
-            return self.cancel_restore(copy).await;
+            return self.undo_or_skip_restore(copy).await;
         }
         self.restore_files(copy.clone(), models.cloned()).await
     }

@@ -213,6 +213,7 @@ impl ProcessManager for BuiltinManager {
                 name: "its own supervisor".to_owned(),
                 stopped_by_operator: false,
                 started_on_request: false,
+                is_start_locked: false,
                 drift: unreadable.or_else(|| {
                     let difference = difference.clone().filter(|_| !is_supervised)?;
                     Some(format!(

@@ -493,6 +493,7 @@ impl ExternalManager {
             stopped_by_operator: status
                 .as_ref()
                 .is_some_and(|status| status.state == ServiceState::Stopped),
+            is_start_locked: false,
             started_on_request: self.backend.counts_restarts()
                 && status.as_ref().is_some_and(|it| it.restart_count == 0),
             restarts: status.as_ref().map_or(0, |status| status.restart_count),
