@@ -40,7 +40,8 @@ pub struct Start {
     /// The restores to run, in order.
     pub restores: Vec<Restore>,
     /// The only restore is that of a `--back-up-data` copy, so the data is not compared afterwards.
-    pub restores_whole_directory: bool,
+    #[serde(rename = "restores_whole_directory")]
+    pub restores_backup: bool,
     /// The models in memory that the target was seen to keep. `None` without a trial.
     pub survivors: Option<BTreeSet<String>>,
     /// What the target of a rollback read in its trial, without the models that it could not.
@@ -65,11 +66,8 @@ impl Start {
     /// Returns the copy to whose state single models return.
     pub(super) fn restored_copy(&self) -> Option<&CopyId> {
         let has_model = |restore: &&Restore| {
-            restore
-                .models
-                .iter()
-                .flatten()
-                .any(|it| !it.starts_with(PATH_PREFIX))
+            let mut models = restore.models.iter().flatten();
+            models.any(|it| !it.starts_with(PATH_PREFIX))
         };
         let mut copies = self.restores.iter().filter(has_model).map(|it| &it.copy);
         copies.find(|copy| !copy.is_converted())
@@ -77,14 +75,14 @@ impl Start {
 
     /// Whether every file returns to the copy that this restart made of the verified data.
     pub(super) fn returns_to_origin(&self) -> bool {
-        !self.restores_whole_directory && self.restores.iter().any(|it| it.models.is_none())
+        !self.restores_backup && self.restores.iter().any(|it| it.models.is_none())
     }
 
     /// Returns the start that follows the restore of a `--back-up-data` copy.
     pub fn on_whole_copy(copy: &CopyId) -> Self {
         Self {
             restores: vec![Restore::everything(copy)],
-            restores_whole_directory: true,
+            restores_backup: true,
             ..Self::default()
         }
     }
@@ -167,8 +165,9 @@ fn propose_whole_copy(facts: &Facts, copy: &CopyId) -> Result<Judgement, Stop> {
 fn add_common_losses(facts: &Facts, proposal: Judgement) -> Result<Judgement, Stop> {
     let Judgement { losses, start } = other_files::evidence::losses(facts, &proposal.start)?;
     let mut losses = merge(proposal.losses, losses);
-    // The host exports the models in memory, so the target need not read them from the files.
-    if facts.unexportable.is_some() {
+    // `Some` means that an export ran, even if it left nothing out. The target then need not read the
+    // models in memory from the files. `lost_with_process` adds what was left out.
+    if facts.left_by_export.is_some() {
         losses.retain(|loss| !facts.layout.in_memory.contains(&loss.model));
     }
     let unsaved = facts.counted().into_iter().flat_map(|live| &live.unsaved);
@@ -227,7 +226,8 @@ fn without_directory(facts: &Facts) -> Result<Vec<Loss>, Stop> {
         return Err(Hold::NoSuchCopy(copy.clone()).into());
     }
     match (&facts.live, facts.layout.storage) {
-        // An unverified process has no data of its own.
+        // A restart is in progress, and the verified process is already gone. What clients may have
+        // written to its unverified successor (`Exposed`) is not counted as a loss here.
         _ if facts.situation != Situation::Verified => Ok(Vec::new()),
         (Live::Stopped, _) => Ok(Vec::new()),
         (Live::Counted(live), Storage::Memory) => Ok(live.losses(&Reading::default())),

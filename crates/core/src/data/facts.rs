@@ -34,7 +34,7 @@ pub struct Facts {
     /// The newest reading of verified data. Clients may have changed anything since.
     pub earlier: Option<Reading>,
     /// What the process holds in memory and the host cannot export. `None` if it exports nothing.
-    pub unexportable: Option<Vec<Loss>>,
+    pub left_by_export: Option<Vec<Loss>>,
     pub copies: Vec<CopyInfo>,
     /// What earlier trials and starts showed about the files that no model explains.
     pub file_history: History,
@@ -116,7 +116,8 @@ impl Facts {
         self.situation.files()
     }
 
-    /// Whether the operator has accepted a loss in this model.
+    /// Whether the operator has accepted a loss in this model, by its name or through `other-files`.
+    /// `DataPolicy::accepts` tests only the name, because it does not know the host's layout.
     pub(super) fn accepts(&self, model: &str) -> bool {
         let accepted = self.task.policy.accepted(&self.layout.in_other_files);
         accepted.contains(model)
@@ -169,7 +170,7 @@ pub(super) mod tests {
             writer,
             live: Live::Stopped,
             earlier: None,
-            unexportable: None,
+            left_by_export: None,
             copies: Vec::new(),
             file_history: History::default(),
             answers: Answers::default(),

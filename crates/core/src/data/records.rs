@@ -78,8 +78,9 @@ pub struct Restart {
     pub restores: Vec<Restore>,
     /// The restores that have begun and not completed. No binary may start until they have.
     pub unfinished: Vec<Restore>,
-    /// The data was replaced on purpose, so it is not compared.
-    pub is_unchecked: bool,
+    /// The newest start restores a `--back-up-data` copy, so the data is not compared.
+    #[serde(rename = "is_unchecked")]
+    pub restores_backup: bool,
     /// What the started binary lacks.
     pub missing: Vec<Loss>,
     /// The models that an earlier attempt lacked. No client explains a lower count in them.
@@ -160,7 +161,7 @@ impl Restart {
             start_fence: None,
             restores: Vec::new(),
             unfinished: Vec::new(),
-            is_unchecked: false,
+            restores_backup: false,
             missing: Vec::new(),
             suspect: BTreeSet::new(),
             accepted: BTreeSet::new(),
@@ -172,7 +173,7 @@ impl Restart {
     pub(super) const fn phase(&self) -> Phase {
         match self.started {
             None => Phase::NotStarted,
-            Some(_) if self.is_unchecked => Phase::Replaced,
+            Some(_) if self.restores_backup => Phase::Replaced,
             Some(binary) => Phase::Unverified { binary },
         }
     }
@@ -200,8 +201,8 @@ impl Restart {
             self.restores.clear();
         }
         self.restores.extend(start.restores);
-        self.is_unchecked = start.restores_whole_directory;
-        if self.is_unchecked {
+        self.restores_backup = start.restores_backup;
+        if self.restores_backup {
             // A retry must not return to the data that was replaced on purpose.
             self.origin = Origin::uncounted(self.task.target);
         }

@@ -169,7 +169,7 @@ impl OldWholeRestore {
             restart.unfinished.clone_from(&pending.start.restores);
             restart.restores = pending.start.restores;
             restart.origin = Origin::uncounted(self.binary);
-            (restart.started, restart.is_unchecked) = (Some(self.binary), true);
+            (restart.started, restart.restores_backup) = (Some(self.binary), true);
         }
     }
 }

@@ -8,6 +8,7 @@
 //! | Automatic, the node is out, and the host has no trials | Nothing | What is missing |
 //! | Otherwise, after a trial | Conversions, then what is still unreadable | The changes to the latter, and what no copy has |
 //!
+//! The target is the binary to start, and the writer is the one that wrote the files.
 //! `copy` is always the copy of the target's own files from before the update. The caller refuses
 //! a proposal with a loss that the operator has not accepted.
 
@@ -49,20 +50,22 @@ pub(super) fn propose(facts: &Facts) -> Result<Judgement, Stop> {
     }
 }
 
-/// Whether the target starts on files that are as it left them.
+/// Whether the target starts on files that are as it left them, so that it can read them.
 fn gets_own_files(facts: &Facts, copy: Option<&CopyId>) -> Result<bool, Stop> {
     let is_writer = facts.writer == facts.task.target;
     // Unchanged files say nothing about a model that is saved only later.
     let has_unsaved_model = facts.counted().is_some_and(|live| {
-        live.states
-            .iter()
-            .any(|(model, state)| state.saves_late && live.has_records(model))
+        let mut states = live.states.iter();
+        states.any(|(model, state)| state.saves_late && live.has_records(model))
     });
+    let may_equal_copy = is_writer || !has_unsaved_model;
     Ok(match (&facts.situation, copy) {
+        // A running process has not left its files yet, and may hold records that they lack.
         (Situation::Verified, _) => is_writer && facts.live == Live::Stopped,
+        // The start first restores the origin's copy, which the target wrote.
         (Situation::Fenced { .. }, _) if is_writer => true,
-        _ if has_unsaved_model && !is_writer => false,
-        (_, Some(copy)) => facts.changed_since(copy)?.is_empty(),
+        // After any other unverified start, only the target's own copy can show that nothing changed.
+        (_, Some(copy)) => may_equal_copy && facts.changed_since(copy)?.is_empty(),
         (_, None) => false,
     })
 }

@@ -79,7 +79,9 @@ pub fn find(facts: &Facts, target: &Reading, torn: &BTreeSet<String>) -> Result<
         Case::CountsAgree | Case::AwaitsDrain => Vec::new(),
         Case::WriterReads(writer, Some(target_next)) => compare(facts, writer, target_next)?,
         // The target starts on the files as they are, but not after the writer's restart, so
-        // there are no two readings of the same files.
+        // there are no two readings of the same files. This proves no loss, but rules none out.
+        // `unread_files` still applies, and after the real start `procedure::verify` keeps a node
+        // with missing data out of rotation.
         Case::WriterReads(_, None) => Vec::new(),
         Case::NoOtherReader => damage(facts, target)?,
         Case::OnlyLiveCount(live) => confirmed_by_recount(facts, live, target)?,
@@ -148,38 +150,47 @@ fn damage(facts: &Facts, target: &Reading) -> Result<Vec<Loss>, Stop> {
     let earlier = facts.earlier.as_ref().unwrap_or(&nothing);
     let mut damage = merge(target.damage_since(earlier), target.newly_ignored(earlier));
     // Without an earlier count, only a copy shows which files were unreadable before the update.
-    let copies = facts
-        .copies
-        .iter()
-        .filter(|it| matches!(it.kind, CopyKind::BeforeUpdate | CopyKind::WholeDirectory));
-    if facts.earlier.is_none()
-        && !damage.is_empty()
-        && let Some(copy) = copies.max_by_key(|it| it.created_unix_ms)
-        && let trial = Trial::new(&Files::Copy(copy.id.clone()), copy.binary.as_slice())
-        && let Ok(before) = facts.trial(trial)?.step(0)
-    {
+    let may_be_old_damage = facts.earlier.is_none() && !damage.is_empty();
+    if may_be_old_damage && let Some(before) = read_newest_copy(facts)? {
         damage = merge(target.newly_unread(before), target.newly_ignored(before));
     }
     damage.retain(|loss| is_stored(facts, loss));
     Ok(damage)
 }
 
+/// Returns what the newest copy from before an update holds, if its own binary starts on it.
+fn read_newest_copy(facts: &Facts) -> Result<Option<&Reading>, Stop> {
+    let kinds = [CopyKind::BeforeUpdate, CopyKind::WholeDirectory];
+    let copies = facts.copies.iter().filter(|it| kinds.contains(&it.kind));
+    let Some(copy) = copies.max_by_key(|it| it.created_unix_ms) else {
+        return Ok(None);
+    };
+    let trial = Trial::new(&Files::Copy(copy.id.clone()), copy.binary.as_slice());
+    Ok(facts.trial(trial)?.step(0).ok())
+}
+
 /// Returns the records that the writer read and the target, which ran next, did not.
+///
+/// If expiry could explain a lower count, both binaries read again. For the points of one metric:
+///
+/// | `writer` | `target` | `writer_again` | `target_again` | Result |
+/// |---|---|---|---|---|
+/// | 100 | 90 | 100, same oldest point | 90 | A loss: the difference repeats |
+/// | 100 | 90 | 100, same oldest point | 100 | No loss: it does not repeat |
+/// | 100 | 90 | 80, oldest point gone | 70 | No loss: points are expiring |
+/// | 100 | 90 | Does not start | | A loss: the first difference stands |
 fn compare(facts: &Facts, writer: &Reading, target: &Reading) -> Result<Vec<Loss>, Stop> {
     let mut losses = Vec::new();
     for loss in writer.losses(target) {
+        let read_again = |binary| facts.confirming_trial(&[binary], &loss.model);
         // Records can expire between the two steps. If so, the writer no longer reads them either.
         // Clients may have written new ones since, so the target gets newer files too.
         if loss.all_items(|model, item| writer.may_expire(model, item))
-            && let Ok(writer_again) = facts
-                .confirming_trial(&[facts.writer], &loss.model)?
-                .step(0)
-            && let Ok(target_again) = facts
-                .confirming_trial(&[facts.task.target], &loss.model)?
-                .step(0)
+            && let Ok(writer_again) = read_again(facts.writer)?.step(0)
+            && let Ok(target_again) = read_again(facts.task.target)?.step(0)
         {
-            losses
-                .extend(unexpired([writer, target], writer_again).loss(&loss.model, target_again));
+            let expected = unexpired([writer, target], writer_again);
+            losses.extend(expected.loss(&loss.model, target_again));
         } else {
             losses.push(loss);
         }
@@ -195,7 +206,10 @@ pub fn unexpired([first, second]: [&Reading; 2], later: &Reading) -> Reading {
     part.retain(|model, item, _| {
         let [oldest_then, oldest_now] = [first, later].map(|it| it.oldest.get(model)?.get(item));
         let has_shrunk = first.count(model, item) > second.count(model, item);
-        has_shrunk && oldest_now <= oldest_then
+        // `None` sorts before every timestamp. An item without a timestamp now therefore stays, and
+        // one that had none only then counts as expiring.
+        let is_expiring = oldest_now > oldest_then;
+        has_shrunk && !is_expiring
     });
     part
 }
@@ -232,7 +246,7 @@ mod tests {
             writer,
             live: live.cloned().map_or(Live::Stopped, Live::Counted),
             earlier: None,
-            unexportable: None,
+            left_by_export: None,
             copies: Vec::new(),
             file_history: Default::default(),
             answers: Answers {

@@ -37,7 +37,7 @@ pub fn unrehearsed(facts: &Facts) -> Option<BTreeSet<&String>> {
 
 /// Returns what only the running process holds. `survivors` are the models that a restart keeps.
 pub fn lost_with_process(facts: &Facts, survivors: &BTreeSet<String>) -> Vec<Loss> {
-    if let Some(left) = &facts.unexportable {
+    if let Some(left) = &facts.left_by_export {
         let left = left.iter().filter(|loss| !survivors.contains(&loss.model));
         return left.cloned().collect();
     }

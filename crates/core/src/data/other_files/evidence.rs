@@ -33,12 +33,11 @@ impl Judgement {
 /// Returns what `start` would lose of these files.
 pub fn losses(facts: &Facts, start: &Start) -> Result<Judgement, Stop> {
     let mut start = start.clone();
-    if facts.layout.storage != Storage::Directory || start.restores_whole_directory {
+    if facts.layout.storage != Storage::Directory || start.restores_backup {
         return Ok(Judgement::new(start, None));
     }
-    start.cleared_entries = facts
-        .file_history
-        .cleared([facts.writer, facts.task.target]);
+    let binaries = [facts.writer, facts.task.target];
+    start.cleared_entries = facts.file_history.cleared(binaries);
     let missing = still_missing(facts, start)?;
     let Judgement { losses, start } = if facts.survivors().is_some() && facts.live != Live::Stopped
     {
@@ -73,10 +72,8 @@ fn still_missing(facts: &Facts, start: Start) -> Result<Judgement, Stop> {
     };
     let known = missing.iter().find(|it| it.model == OTHER_FILES);
     let goes_back = facts.task.is_rollback && facts.writer != facts.task.target;
-    let Some(copy) = facts
-        .targets_copy(CopyKind::BeforeUpdate)
-        .filter(|_| goes_back)
-    else {
+    let own_copy = facts.targets_copy(CopyKind::BeforeUpdate);
+    let Some(copy) = own_copy.filter(|_| goes_back) else {
         return Ok(Judgement::new(start, known.map(|it| it.amount.clone())));
     };
     let paths = match known.map(|it| &it.amount) {
@@ -141,9 +138,8 @@ fn roll_back(facts: &Facts, mut start: Start) -> Result<Judgement, Stop> {
     if restored.is_none() && filled_entries(now).is_empty() {
         return Ok(Judgement::new(start, None));
     }
-    let copy = restored
-        .as_ref()
-        .or(facts.targets_copy(CopyKind::BeforeUpdate));
+    let own_copy = facts.targets_copy(CopyKind::BeforeUpdate);
+    let copy = restored.as_ref().or(own_copy);
     let none = OtherFiles::new();
     let mut rollback = Rollback {
         now,
@@ -184,10 +180,8 @@ fn roll_back(facts: &Facts, mut start: Start) -> Result<Judgement, Stop> {
         return Ok(Judgement::new(start, None));
     }
     let except = |kind| {
-        risks
-            .iter()
-            .filter(move |(_, risk)| **risk != kind)
-            .map(|(path, _)| path)
+        let others = risks.iter().filter(move |(_, risk)| **risk != kind);
+        others.map(|(path, _)| path)
     };
     if let Some(copy) = copy.filter(|_| !is_running) {
         start = with_restore(start, copy, except(Risk::Hidden));

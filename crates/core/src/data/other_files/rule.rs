@@ -1,5 +1,7 @@
 //! Decides which files an update or a rollback would lose, from listings of the files.
 //!
+//! Use is tracked per top-level entry of the data directory: a binary that opens `wal/1` uses all of `wal`.
+//!
 //! It changes no file. The caller reports every result as a loss that needs the operator's consent
 //! before any of these files is restored. An update loses the files that have `collapsed`.
 //! In a rollback, the first row that applies to a changed file is its `Case`:
@@ -61,6 +63,25 @@ enum Case {
     Safe,
 }
 
+/// Whether a binary opened or deleted a file of an entry in its trial.
+///
+/// Without a trial, the copy stands in for it: the target is assumed to know exactly the entries that
+/// its copy has, and the writer to have made the others.
+///
+/// | Question | `Used` | `Unused` | `Untried` |
+/// |---|---|---|---|
+/// | Does the target use the file? | Yes | No | If the copy has the entry |
+/// | Does it belong to the writer? | Yes | If `introduced` | If `introduced`, or the copy lacks the entry |
+/// | Is it the writer's data? | Yes | If it belongs to the writer | If it belongs to the writer, or is a log |
+/// | Does a log's name make it a log? | Yes | Not if both are `Unused`, unless `introduced` | Yes |
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Usage {
+    Used,
+    Unused,
+    /// There was no trial, or it could not observe which files were opened.
+    Untried,
+}
+
 /// Returns the files that have content in `before`, and that are gone or have collapsed in `after`.
 pub fn collapsed(before: &OtherFiles, after: &OtherFiles) -> Vec<String> {
     // A release may apply a log and then empty it. The models' counts show whether it did.
@@ -111,6 +132,10 @@ impl Rollback<'_> {
     }
 
     /// Returns the entries that stay safe whatever clients add, provided that there are no risks now.
+    ///
+    /// New content is hidden only in an entry that the new release uses and the target does not. An
+    /// entry is therefore safe if the target uses it, or if the new release does not. That takes both
+    /// trials to show. The caller still judges files with a log's name each time.
     pub fn safe_entries(&self) -> BTreeSet<String> {
         let used = [self.after_writer, self.after_target].map(|it| used_entries(self.now, it?));
         let (Some(stopped), [Some(by_writer), Some(by_target)]) = (self.after_writer, used) else {
@@ -123,6 +148,9 @@ impl Rollback<'_> {
     }
 
     /// Returns the entries that the new release was seen to create or open before it served.
+    ///
+    /// They are the release's even if a later trial does not open them, so this never makes an entry
+    /// safe. If opens were not observed, every entry that the copy lacks counts as created.
     fn introduced(&self) -> BTreeSet<&str> {
         let old: BTreeSet<&str> = self.copy.keys().map(|path| entry_of(path)).collect();
         let files = self.baselines.iter().copied().flatten();
@@ -143,10 +171,8 @@ struct Comparison<'a> {
     destroyed: Option<BTreeSet<String>>,
     /// The files of the copy that no longer exist, by `family`.
     vanished: BTreeMap<String, Vec<String>>,
-    /// The top-level entries that the writer used in its trial. `None` if unknown.
-    writer_entries: Option<BTreeSet<&'a str>>,
-    /// The same for the target.
-    target_entries: Option<BTreeSet<&'a str>>,
+    /// The top-level entries that the writer and the target used in their trials. `None` if unknown.
+    used_entries: [Option<BTreeSet<&'a str>>; 2],
     copy_entries: BTreeSet<String>,
     introduced_entries: BTreeSet<&'a str>,
 }
@@ -166,8 +192,7 @@ impl<'a> Comparison<'a> {
             consumed: after_writer.or(after_target).map(|it| emptied(now, it)),
             destroyed: after_target.map(|it| BTreeSet::from_iter(collapsed(kept_by_writer, it))),
             vanished,
-            writer_entries: after_writer.and_then(|it| used_entries(now, it)),
-            target_entries: after_target.and_then(|it| used_entries(now, it)),
+            used_entries: [after_writer, after_target].map(|it| used_entries(now, it?)),
             copy_entries: filled_entries(copy),
             introduced_entries: rollback.introduced(),
         }
@@ -177,6 +202,7 @@ impl<'a> Comparison<'a> {
         let is_log = self.is_log(path);
         let is_ignored = self.is_ignored_by_target(path);
         let has_writes = self.written_by_clients.contains(path);
+        let has_content = has_writes || self.copy_has_entry_of(path);
         if is_ignored && !is_log && self.vanished.contains_key(&family(path)) {
             Case::Renamed
         } else if has_writes && is_ignored && !is_log && self.rollback.after_writer.is_some() {
@@ -187,7 +213,7 @@ impl<'a> Comparison<'a> {
             Case::UnappliedLog
         } else if self.destroyed.as_ref().is_some_and(|it| it.contains(path)) {
             Case::Destroyed
-        } else if is_log && self.rollback.restores_models && (has_writes || self.is_in_copy(path)) {
+        } else if is_log && self.rollback.restores_models && has_content {
             Case::LogOfRestoredModels
         } else {
             Case::Safe
@@ -197,8 +223,7 @@ impl<'a> Comparison<'a> {
     /// Whether the file behaves like a log, or is named like one and may be the database's.
     fn is_log(&self, path: &str) -> bool {
         let is_consumed = self.consumed.as_ref().is_some_and(|it| it.contains(path));
-        let is_unused =
-            self.writer_uses(path) == Some(false) && self.target_uses(path) == Some(false);
+        let is_unused = self.usage(path) == [Usage::Unused, Usage::Unused];
         let may_be_data = self.belongs_to_writer(path) || !is_unused;
         is_consumed || (has_log_name(path) && may_be_data)
     }
@@ -206,28 +231,34 @@ impl<'a> Comparison<'a> {
     /// Whether the file is the writer's data, and the target does not use it. Without a trial, the
     /// target is assumed to use only what its copy has, and the writer to use every log.
     fn is_ignored_by_target(&self, path: &str) -> bool {
-        let is_used = self.target_uses(path).unwrap_or(self.is_in_copy(path));
-        let is_untried_log = self.is_log(path) && self.writer_uses(path).is_none();
+        let [writer, target] = self.usage(path);
+        let is_assumed_used = target == Usage::Untried && self.copy_has_entry_of(path);
+        let is_used = target == Usage::Used || is_assumed_used;
+        let is_untried_log = writer == Usage::Untried && self.is_log(path);
         let is_data = self.belongs_to_writer(path) || is_untried_log;
         self.rollback.changes_binary && is_data && !is_used
     }
 
     /// Whether the file is the writer's and not an operator's. Without a trial, every new entry is.
     fn belongs_to_writer(&self, path: &str) -> bool {
+        let [writer, _] = self.usage(path);
         self.introduced_entries.contains(entry_of(path))
-            || self.writer_uses(path).unwrap_or(!self.is_in_copy(path))
+            || writer == Usage::Used
+            || (writer == Usage::Untried && !self.copy_has_entry_of(path))
     }
 
-    fn is_in_copy(&self, path: &str) -> bool {
+    /// Whether the copy has content in the file's top-level entry, under any file name.
+    fn copy_has_entry_of(&self, path: &str) -> bool {
         self.copy_entries.contains(entry_of(path))
     }
 
-    fn writer_uses(&self, path: &str) -> Option<bool> {
-        Some(self.writer_entries.as_ref()?.contains(entry_of(path)))
-    }
-
-    fn target_uses(&self, path: &str) -> Option<bool> {
-        Some(self.target_entries.as_ref()?.contains(entry_of(path)))
+    /// Returns the usage of the file's entry by the writer and by the target.
+    fn usage(&self, path: &str) -> [Usage; 2] {
+        self.used_entries.each_ref().map(|entries| match entries {
+            Some(entries) if entries.contains(entry_of(path)) => Usage::Used,
+            Some(_) => Usage::Unused,
+            None => Usage::Untried,
+        })
     }
 }
 

@@ -81,7 +81,7 @@ impl<H: DataHost> Step<'_, H> {
                     carry.is_export_partial = !exported.left.is_empty();
                     carry.follow(memory, fence);
                 }
-                facts.unexportable = Some(exported.left);
+                facts.left_by_export = Some(exported.left);
                 match mode {
                     ExportMode::Probe if exported.export.is_empty() => None,
                     ExportMode::Probe => Some(Finding::WillCarry(exported.export)),

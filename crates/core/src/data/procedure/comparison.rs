@@ -21,7 +21,7 @@ pub(super) async fn compare(
     restart: &mut Restart,
     binary: Digest,
 ) -> Result<(Verdict, Option<Reading>), Unknown> {
-    if restart.is_unchecked {
+    if restart.restores_backup {
         return Ok((Verdict::default(), None));
     }
     let counted = host.count(Sampling::Once).await;

@@ -42,7 +42,7 @@ impl<H: DataHost> Step<'_, H> {
         let goes_back = task.is_rollback || task.policy.restore_copy.is_some();
         if !goes_back
             || !self.records.is_checked()
-            || start.restores_whole_directory
+            || start.restores_backup
             || self.host.layout().storage != Storage::Directory
         {
             return Ok(start);
@@ -79,7 +79,8 @@ pub(super) async fn check_after_start(
     binary: Digest,
 ) -> Result<Option<Loss>, Unknown> {
     let (task, binaries) = (&restart.task, [restart.origin.binary, binary]);
-    let is_update = !task.is_rollback && !restart.is_unchecked && binary != restart.origin.binary;
+    let is_update =
+        !task.is_rollback && !restart.restores_backup && binary != restart.origin.binary;
     let Some((copy, fence)) = restart.origin.copy.as_ref().filter(|_| is_update) else {
         return Ok(None);
     };

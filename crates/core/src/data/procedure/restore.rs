@@ -6,6 +6,7 @@
 //! | 2. Copy the live files | The repeat uses the same copy |
 //! | 3. Store the restores as `unfinished` | No binary starts until they have completed |
 //! | 4. Replace the files, and clear `unfinished` | The next step repeats the restores |
+//! | 5. Delete a restored `--back-up-data` copy | `restores_backup` is still set, so the next step deletes it |
 
 use super::copies::{delete_spare, retain_replaced};
 use super::start::Purpose;
@@ -51,7 +52,7 @@ impl<H: DataHost> Step<'_, H> {
                 retain_replaced(&*self.host, &mut self.records, copy);
             }
         }
-        if start.restores_whole_directory {
+        if start.restores_backup {
             self.records.last_reading = None;
         }
         restart.record_start(start, self.host.fence());
@@ -64,7 +65,7 @@ impl<H: DataHost> Step<'_, H> {
         let in_memory = self.host.layout().in_memory;
         let accepts_stored_loss = !task.policy.accept_loss.is_subset(&in_memory);
         let replaces_data = task.is_rollback || !start.restores.is_empty();
-        start.restores_whole_directory || (replaces_data && accepts_stored_loss)
+        start.restores_backup || (replaces_data && accepts_stored_loss)
     }
 
     /// Returns the finding for a restore that changes a model's files.
@@ -88,9 +89,9 @@ impl<H: DataHost> Step<'_, H> {
         }))
     }
 
-    /// Runs the restores that were recorded and have not completed.
+    /// Runs the restores that were recorded and have not completed (steps 4 and 5).
     pub(super) async fn finish_restores(&mut self) -> Result<(), Unknown> {
-        let is_due = |it: &Restart| !it.unfinished.is_empty() || it.is_unchecked;
+        let is_due = |it: &Restart| !it.unfinished.is_empty() || it.restores_backup;
         let Some(mut restart) = self.records.restart.clone().filter(is_due) else {
             return Ok(());
         };
@@ -114,7 +115,7 @@ impl<H: DataHost> Step<'_, H> {
         self.records.restart = Some(restart.clone());
         self.store().await?;
         // A restored `--back-up-data` copy is deleted, or the next rollback would restore it again.
-        for restore in restart.restores.iter().filter(|_| restart.is_unchecked) {
+        for restore in restart.restores.iter().filter(|_| restart.restores_backup) {
             self.host.delete(&restore.copy).await?;
         }
         Ok(())

@@ -77,7 +77,7 @@ impl<H: DataHost> Step<'_, H> {
         whole_copy: Option<&CopyId>,
     ) -> Result<CopyId, Unknown> {
         let name = match start.restores.first() {
-            Some(restore) if start.restores_whole_directory => Some(restore.copy.replaced()),
+            Some(restore) if start.restores_backup => Some(restore.copy.replaced()),
             _ => whole_copy.cloned(),
         };
         let copies = self.host.copies().await?;

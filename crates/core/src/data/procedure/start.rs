@@ -9,9 +9,12 @@
 //! | `Uncheckable` | Made without data checks | Keep it |
 //! | `DiscardConfirmed` | An operator's rollback of `--back-up-data`, which discards later writes | Keep it |
 //! | `UnseenRecords` | Did not see what the stop has saved | Decide again |
-//! | `NoRestore` | Replaces no file | Keep it |
-//! | `StillFenced` | Restores, and no client has written since | Keep it |
+//! | `NoRestore` | Replaces no file | Keep it, and check it |
+//! | `StillFenced` | Restores, and no client has written since | Keep it, and check it |
 //! | `FenceBroken` | Restores, and a client may have written since | Decide again |
+//!
+//! The check is `check_after_stop`. For a rollback or `--restore-copy`, it judges the files that no model
+//! explains as the stop has left them. It can add restores of those files, or refuse the start.
 //!
 //! With data checks, a restore therefore discards only the writes that its decision has seen or that
 //! the operator has given up. Nothing is restored while the database runs.
@@ -54,6 +57,7 @@ enum Case {
 
 /// What the host finds once the database has stopped.
 struct AfterStop {
+    /// Data checks apply to this node. See `Records::is_checked`.
     is_checked: bool,
     fence: Option<Fence>,
     has_unseen_records: bool,
@@ -67,7 +71,7 @@ impl Case {
             None if restart.last_binary() == binary => Self::SameBinary,
             None => Self::Undecided,
             Some(_) if !now.is_checked => Self::Uncheckable,
-            Some(it) if it.start.restores_whole_directory && by_operator => Self::DiscardConfirmed,
+            Some(it) if it.start.restores_backup && by_operator => Self::DiscardConfirmed,
             Some(_) if now.has_unseen_records => Self::UnseenRecords,
             Some(it) if it.start.restores.is_empty() => Self::NoRestore,
             Some(it) if is_unbroken(it.fence.as_ref(), now.fence.as_ref()) => Self::StillFenced,
@@ -84,6 +88,9 @@ impl Case {
 }
 
 /// Prepares the files for a start of `binary`. The start must not happen if this fails.
+///
+/// The caller must have seen that the database is stopped. If a process is found nevertheless, it is
+/// too late to prepare its files: this returns `Ok` without a restore or a `--back-up-data` copy.
 pub async fn before_start(
     host: &mut impl DataHost,
     binary: Digest,
@@ -148,6 +155,7 @@ impl<H: DataHost> Step<'_, H> {
                 self.records.restart = Some(restart);
                 return Ok(self.store().await?);
             }
+            // `Uncheckable`, `DiscardConfirmed`, `NoRestore` and `StillFenced`.
             (case, Some(kept)) if case.keeps_decision() => {
                 let task = &restart.task;
                 let checked = self.check_after_stop(task, process, kept.start).await;
@@ -156,6 +164,7 @@ impl<H: DataHost> Step<'_, H> {
                 restart.findings.append(&mut start.findings);
                 Pending { start, ..kept }
             }
+            // `Undecided`, `UnseenRecords` and `FenceBroken`: no decision covers the current files.
             (_, outdated) => {
                 // Consent that was given for another binary does not apply.
                 if restart.task.target != binary {

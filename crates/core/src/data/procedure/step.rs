@@ -64,7 +64,7 @@ impl<H: DataHost> Step<'_, H> {
             writer,
             live,
             earlier: counted.or(self.records.last_reading.clone()),
-            unexportable: None,
+            left_by_export: None,
             copies,
             file_history: self.records.file_history.clone(),
             answers: Answers::default(),
