@@ -99,6 +99,29 @@ fn rollback_restores_the_copy_wherever_the_daemon_is_killed() {
 }
 
 #[test]
+fn copy_survives_a_manual_start_during_its_restore() {
+    with_host(DataConfig::default(), |host| {
+        let (old, copy) = (running(host), "whole".parse().unwrap());
+        let purpose = Purpose::BackedUpUpdate(&copy, old);
+        switch(host, Checks::Counted, &update_to("new"), purpose);
+        serve(host, Checks::Counted);
+        let rollback = requested_rollback(old);
+        host.protect(&rollback).unwrap();
+        // The daemon was killed after it had recorded the restore, and the database runs again.
+        let restart = host.host.data.records.restart.as_mut().unwrap();
+        restart.restores = restart.pending.take().unwrap().start.restores;
+        restart.unfinished.clone_from(&restart.restores);
+        (restart.started, restart.restores_backup) = (Some(old), true);
+        // The second attempt no longer finds an unfinished restore.
+        for _ in 0..2 {
+            host.protect(&rollback).unwrap();
+            assert_eq!(host.host.copied_binaries().count(), 1);
+            assert!(host.host.data.records.needs(&copy));
+        }
+    });
+}
+
+#[test]
 fn second_rollback_in_one_plan_also_saves_the_replaced_files() {
     with_host(DataConfig::default(), |host| {
         for key in [98, 99] {

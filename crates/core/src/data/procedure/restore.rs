@@ -98,6 +98,11 @@ impl<H: DataHost> Step<'_, H> {
         // An operator has lifted the start lock and started the database. The restores are dropped,
         // because files must not change under a process.
         if matches!(self.host.process().await?, Process::Running(_)) {
+            // A half-restored `--back-up-data` copy must not count as restored, or step 5 would
+            // delete what a repeated rollback needs.
+            if restart.restores_backup && !restart.unfinished.is_empty() {
+                restart.restores.clear();
+            }
             restart.unfinished.clear();
         }
         for restore in &restart.unfinished {
