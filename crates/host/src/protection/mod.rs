@@ -175,7 +175,7 @@ impl Protector {
                         // Otherwise the start lock alone keeps the database down.
                         stays_down: prepared.is_checked
                             && self.process.check_can_stay_stopped().await.is_ok(),
-                        holds_writes: session.state.hold.is_some(),
+                        holds_writes: session.state.restart_coverage.is_some(),
                     },
                     ..DataOutcome::from_findings(&prepared.findings)
                 }

@@ -88,7 +88,8 @@ impl Session<'_> {
     /// the client, and abandons when it stops.
     pub(super) async fn await_outgoing_writes(&self) {
         let (targets, began) = (self.replication_targets(), Instant::now());
-        let Some(hold) = self.state.hold.as_ref().filter(|_| !targets.is_empty()) else {
+        let coverage = self.state.restart_coverage.as_ref();
+        let Some(coverage) = coverage.filter(|_| !targets.is_empty()) else {
             return;
         };
         let Ok(Some(process)) = self.protector.process.find_process().await else {
@@ -97,7 +98,7 @@ impl Session<'_> {
         // The pauses after a refusal cannot be observed, and they delay the write to the next peer.
         let connect = try_join_all(targets.iter().map(TcpStream::connect));
         let may_retry = !matches!(timeout_at(began + RETRY_PAUSES, connect).await, Ok(Ok(_)));
-        let (pid, port) = (process.pid, hold.listener.database.port());
+        let (pid, port) = (process.pid, coverage.listener.database.port());
         loop {
             let limit = run_blocking(move || {
                 let was_computing = is_computing(pid);

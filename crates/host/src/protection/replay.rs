@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Protector;
 use super::session::Session;
-use super::state::WriteHold;
+use super::state::Coverage;
 use crate::helper::Job;
 use crate::helper::listener::{Control, Settings};
 
@@ -37,7 +37,7 @@ impl Session<'_> {
         let Some(settings) = settings.filter(|it| !it.peers.is_empty()) else {
             return Ok(false);
         };
-        if self.protector.link.active_plan().is_some() && self.state.hold.is_none() {
+        if self.protector.link.active_plan().is_some() && self.state.restart_coverage.is_none() {
             let mut standby = self.protector.standby().await?;
             standby.begin_watch(&settings).await?;
             standby.save().await?;
@@ -50,18 +50,18 @@ impl Session<'_> {
     pub(super) async fn hold_listener(&mut self) -> Result<(), Unknown> {
         let protector = self.protector;
         // An earlier attempt's settings are reused.
-        let mut settings = match &self.state.hold {
-            Some(hold) => hold.listener.clone(),
+        let mut settings = match &self.state.restart_coverage {
+            Some(coverage) => coverage.listener.clone(),
             None => match self.listener_settings(false).await? {
                 Some(settings) => settings,
                 None => return Ok(()),
             },
         };
         let hold = async {
-            if self.state.hold.is_none() {
-                let hold = protector.start_standby(&settings).await?;
-                settings.clone_from(&hold.listener);
-                self.state.hold = Some(hold);
+            if self.state.restart_coverage.is_none() {
+                let coverage = protector.start_standby(&settings).await?;
+                settings.clone_from(&coverage.listener);
+                self.state.restart_coverage = Some(coverage);
                 self.persist().await?;
                 let mut unmeasured = protector.memory.sources.borrow().unmeasured.clone();
                 unmeasured.retain(|_| !settings.peers.is_empty());
@@ -89,7 +89,7 @@ impl Session<'_> {
     pub(super) async fn replay(&mut self) -> Result<DataOutcome, Unknown> {
         let protector = self.protector;
         let mut gaps = Vec::new();
-        if let Some(WriteHold { listener, row_gaps }) = &self.state.hold {
+        if let Some(Coverage { listener, row_gaps }) = &self.state.restart_coverage {
             protector.control().release()?;
             protector
                 .await_listener(listener, REPLAY_TIMEOUT, Control::is_finished)
@@ -99,7 +99,7 @@ impl Session<'_> {
             }
         }
         let mut standby = protector.standby().await?;
-        if self.state.hold.take().is_some() {
+        if self.state.restart_coverage.take().is_some() {
             standby.collect_report().await?;
             self.persist().await?;
         }
@@ -129,8 +129,8 @@ impl Protector {
         if !self.adapter.can_refuse_clients() || session.state.records.is_uncountable {
             return Ok(false);
         }
-        let listener = match session.state.hold.clone() {
-            Some(hold) => hold.listener,
+        let listener = match session.state.restart_coverage.clone() {
+            Some(coverage) => coverage.listener,
             None => {
                 session.process().await?;
                 let Some(settings) = session.listener_settings(true).await? else {
@@ -149,7 +149,7 @@ impl Protector {
     pub async fn before_stop(&self) {
         let prepare = async {
             let mut session = Session::open(self).await?;
-            if session.state.hold.is_some() {
+            if session.state.restart_coverage.is_some() {
                 session.hold_listener().await?;
                 session.await_outgoing_writes().await;
                 // Otherwise the next sample could not tell that a new listener preceded the stop.

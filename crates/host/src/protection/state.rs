@@ -27,8 +27,10 @@ const LAUNCHES_KEPT: usize = 4;
 #[serde(default)]
 pub struct State {
     pub records: Records,
-    /// Set from the time that clients are shut out until the replay has ended.
-    pub hold: Option<WriteHold>,
+    /// The watch's coverage, fixed for one planned restart. It is set before the listener is held, and
+    /// stays set after the release, until the replay has ended.
+    #[serde(rename = "hold")]
+    pub restart_coverage: Option<Coverage>,
     /// How recent binaries were started, with the newest last.
     pub launches: Vec<(Digest, Launch)>,
     /// The restrictions that the database's process was last seen under.
@@ -38,11 +40,12 @@ pub struct State {
     pub(super) settings: Option<Staged>,
 }
 
-/// The state of the listener that refuses clients and stores the peers' replicated writes.
+/// How a node's writes are protected: the settings to start a listener with, and the baseline for
+/// finding missed rows. It does not imply that a listener is running or held.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct WriteHold {
+pub struct Coverage {
     pub listener: crate::helper::listener::Settings,
-    /// By how many rows each table differed from each peer's before the restart.
+    /// By how many rows each table differed from each peer's when the watch began.
     pub row_gaps: RowGaps,
 }
 

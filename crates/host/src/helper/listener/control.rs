@@ -11,7 +11,7 @@
 //! | Each `Flag` | listener | |
 //! | `lease` | daemon | Touched every second. If it expires, the listener replays and exits |
 //! | `release` | daemon | The replay may start. Without it, the listener is held |
-//! | `standby` | daemon | The listener stays after the replay |
+//! | `standby` | daemon | The listener is wanted: it stays after the replay. Without it, it is dismissed |
 //!
 //! A listener of an earlier release may be running. It knows no `standby`, `listener`, `cut` or
 //! `unfenced`. Files that describe a running process are not synced.
@@ -104,7 +104,7 @@ impl Control {
     }
 
     /// Sets whether the listener stays after the replay, and renews its lease.
-    pub fn set_standby(&self, is_wanted: bool) -> Result<(), Unknown> {
+    pub fn set_wanted(&self, is_wanted: bool) -> Result<(), Unknown> {
         self.renew_lease()?;
         self.set_file("standby", is_wanted).map_err(failed)
     }
@@ -124,7 +124,7 @@ impl Control {
         self.directory.join("release").exists()
     }
 
-    pub(super) fn wants_standby(&self) -> bool {
+    pub(super) fn is_wanted(&self) -> bool {
         self.directory.join("standby").exists()
     }
 

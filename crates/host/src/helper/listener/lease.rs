@@ -35,8 +35,9 @@ impl Lease {
         self.control.is_released() || self.advance(0)
     }
 
-    pub fn wants_standby(&self) -> bool {
-        self.control.wants_standby() && !self.advance(0)
+    /// Whether a live daemon wants the listener to stay after the replay. If not, it is dismissed.
+    pub fn is_wanted(&self) -> bool {
+        self.control.is_wanted() && !self.advance(0)
     }
 
     /// Counts the time until the future is dropped.

@@ -11,10 +11,16 @@
 //! | `Fenced` | Stored | Shut out | The queue is replayed, which leads back to `Standby` |
 //! | `Off` | Reach the database | Served | The process exits |
 //!
-//! The daemon holds the listener before a planned restart, and releases it after it has checked the
-//! data. If the daemon stops renewing its lease, the listener counts as released and dismissed. A hold
-//! has no time limit: it ends once the listener is released and the database is up. `next_step`
-//! chooses what happens outside a hold.
+//! The daemon sets two independent switches, which the listener reads through `Lease`:
+//!
+//! - **Held or released** decides whether it may replay. The daemon holds it before a planned restart,
+//!   and releases it after checking the data.
+//! - **Wanted or dismissed** decides whether it stays once nothing is stored. It is wanted while the
+//!   active plan is working on this node or has restarted it. A dismissal does not end a hold.
+//!
+//! If the daemon stops renewing its lease, the listener counts as released and dismissed. A hold has no
+//! time limit: it ends once the listener is released and the database is up. `next_step` chooses what
+//! happens outside a hold.
 //!
 //! The daemon cannot see the phase. It reads these files through `Control`:
 //!
@@ -133,6 +139,22 @@ struct Listener {
 }
 
 /// Where writes go. One lock covers it, so no write is stored while the phase changes.
+///
+/// After `start`, these are true whenever the lock is free, unless a transition has failed partway:
+///
+/// | `rules.mode()` | `queue` | `Flag::Open` | `Flag::Active` |
+/// |---|---|---|---|
+/// | `Standby` | `None` | Set | Clear |
+/// | `Diverting`, `Closing`, `Fenced` | `Some`, possibly empty | Clear | Set, except as below |
+/// | `Off`, which is final | `None` | As before | As before |
+///
+/// Until `Off`, only `stand_by` relaxes the mode, and only with an empty queue.
+///
+/// The lock does not cover the daemon's switches. If `finish_replay` finds a new hold, it leaves
+/// `Active` clear but keeps the mode and the queue, so writes are still stored. The main loop then
+/// serves that hold, which sets `Active` again. If the hold is released before the loop sees it,
+/// `next_step` finds an ordinary unfinished replay, which ends in another `finish_replay`. Meanwhile
+/// `Open` is clear, so the daemon does not take the replay for finished.
 struct State {
     control: Control,
     rules: Rules,
@@ -165,7 +187,7 @@ impl State {
         Ok(self.control.set(Flag::Active, true)?)
     }
 
-    /// Returns to the standby after the last delivery, unless the daemon holds the listener again.
+    /// Returns to `Standby` after the last delivery, unless the daemon holds the listener again.
     ///
     /// This side clears `Active` and then reads the release, while the daemon withdraws the release and
     /// then reads `Active`. At least one of them therefore sees the other's change.
@@ -198,12 +220,14 @@ enum Step {
     Replay,
 }
 
-/// `unwanted_for` is the time since the daemon last held the listener or wanted it to stay.
-fn next_step(phase: Mode, is_wanted: bool, unwanted_for: Duration) -> Step {
+/// `dismissed_for` is the time since the daemon last held the listener or wanted it to stay.
+fn next_step(phase: Mode, is_wanted: bool, dismissed_for: Duration) -> Step {
     match phase {
         Mode::Standby if is_wanted => Step::Wait,
         Mode::Standby => Step::Exit,
-        Mode::Diverting if unwanted_for >= ABANDON_AFTER => Step::Abandon,
+        Mode::Diverting if dismissed_for >= ABANDON_AFTER => Step::Abandon,
+        // `Off` only completes the match: `State::start` leaves it, and the main loop returns as soon as
+        // it sets it again.
         Mode::Diverting | Mode::Closing | Mode::Fenced | Mode::Off => Step::Replay,
     }
 }
@@ -225,8 +249,8 @@ impl Progress {
     }
 }
 
-/// Runs until every stored write is delivered and no standby is wanted. An error is also written to
-/// a file for the daemon.
+/// Runs until every stored write is delivered and the listener is dismissed. An error is also written
+/// to a file for the daemon.
 pub async fn run(settings: Settings, directory: &Path) -> Result<()> {
     let control = Control::new(directory);
     let Some(lock) = control.lock().await? else {
@@ -301,7 +325,7 @@ impl Listener {
                 self.hold(fences).await?;
                 wanted_at = Instant::now();
             }
-            let is_wanted = self.lease.wants_standby();
+            let is_wanted = self.lease.is_wanted();
             if is_wanted {
                 wanted_at = Instant::now();
             }
@@ -391,7 +415,7 @@ impl Listener {
         }
     }
 
-    /// Delivers the stored writes and returns to the standby. Ends early if the listener is held or
+    /// Delivers the stored writes and returns to `Standby`. Ends early if the listener is held or
     /// the database fails.
     async fn replay(&self) -> Result<()> {
         let mut is_up = self.is_database_up().await;

@@ -51,7 +51,7 @@ impl Protector {
 impl Standby<'_> {
     /// Returns the listener's settings, if the node is watched and peers replicate to it.
     fn listener_with_peers(&self) -> Option<&Settings> {
-        let listener = &self.watched.as_ref()?.listener;
+        let listener = &self.coverage.as_ref()?.listener;
         (!listener.peers.is_empty()).then_some(listener)
     }
 
@@ -76,7 +76,7 @@ impl Standby<'_> {
             is_diverted: control.is_intercepting_writes(),
             unanswered_ms: *self.protector.memory.unanswered_ms.borrow(),
         };
-        let note = self.watch.observe(sample);
+        let note = self.outage_detector.observe(sample);
         self.note_unless_unreplicated(Vec::from_iter(note)).await;
     }
 

@@ -1,6 +1,14 @@
 //! Watches a node for the length of a plan, and keeps a listener running once the plan restarts the
 //! node. The listener stores the writes that peers replicate while the database is down.
 //!
+//! Three periods nest, from the longest to the shortest:
+//!
+//! | Period | Recorded as | Meaning |
+//! |---|---|---|
+//! | Watch | `Record::coverage` | Outages are noted, with or without a listener |
+//! | Planned restart | `State::restart_coverage` | The settings are fixed, and a replay is still due |
+//! | Hold | `Control::hold`, until `release` | The listener stores writes and may not replay them |
+//!
 //! Each pass over a watched node (`maintain`) tells the listener whether the plan wants it. It then
 //! takes the first row that applies. `is_idle` means that there is no hold and no write to deliver.
 //!
@@ -32,7 +40,7 @@ use self::record::Standby;
 use super::Protector;
 use super::replay::{POLL_INTERVAL, START_TIMEOUT};
 use super::session::Session;
-use super::state::{State, WriteHold};
+use super::state::{Coverage, State};
 use crate::helper::Job;
 use crate::helper::listener::{Control, Settings};
 
@@ -49,20 +57,22 @@ enum Listener {
 }
 
 impl Protector {
-    /// Starts to watch the node, and waits until a listener runs. Returns its settings, which are the
-    /// earlier ones if it has stored writes. The caller has the session, in which no hold is set.
-    pub(super) async fn start_standby(&self, settings: &Settings) -> Result<WriteHold, Unknown> {
+    /// Starts to watch the node, and waits until a listener runs. Returns the recorded coverage, whose
+    /// settings can differ from both `settings` and the running listener's: see `begin_watch`.
+    ///
+    /// This releases the listener, so the caller must have the session, with no `restart_coverage`.
+    pub(super) async fn start_standby(&self, settings: &Settings) -> Result<Coverage, Unknown> {
         let (mut standby, control) = (self.standby().await?, self.control());
-        let watched = standby.begin_watch(settings).await?;
-        control.set_standby(true)?;
+        let coverage = standby.begin_watch(settings).await?;
+        control.set_wanted(true)?;
         control.release()?;
         let is_running = |control: &Control| control.listener_id().is_some();
-        self.await_listener(&watched.listener, START_TIMEOUT, is_running)
+        self.await_listener(&coverage.listener, START_TIMEOUT, is_running)
             .await?;
         standby.has_listener_run = true;
         standby.observe().await;
         standby.save().await?;
-        Ok(watched)
+        Ok(coverage)
     }
 
     /// Starts, keeps or ends the standby, and returns the losses to report now. Called at least once a
@@ -95,7 +105,7 @@ impl Protector {
         {
             return Ok(());
         }
-        let is_watched = self.standby().await?.watched.is_some();
+        let is_watched = self.standby().await?.coverage.is_some();
         let needs_watch = !is_watched && {
             let state = State::load(&self.helper).await?;
             self.replicates(state.replicates).await
@@ -116,49 +126,64 @@ impl Protector {
 }
 
 impl Standby<'_> {
-    /// Starts to watch the node, and ends a listener with other settings unless it has stored writes.
-    pub(super) async fn begin_watch(&mut self, settings: &Settings) -> Result<WriteHold, Unknown> {
+    /// Starts or continues the watch, and returns the coverage that it records. It starts no listener.
+    ///
+    /// | Case | Recorded settings | A running listener |
+    /// |---|---|---|
+    /// | The watch has these settings, or an unfinished replay | Earlier | Stays |
+    /// | The watch's settings cover these, and its listener runs | Earlier | Stays |
+    /// | Otherwise | New | Is dismissed, and normally exits |
+    ///
+    /// A listener reads its settings only at its start. If it outlasts `dismiss_listener`, it keeps the
+    /// earlier ones, and the recorded ones apply only to its successor.
+    pub(super) async fn begin_watch(&mut self, settings: &Settings) -> Result<Coverage, Unknown> {
         let (protector, control) = (self.protector, self.protector.control());
-        let watched = match self.watched.clone() {
-            Some(watched) if watched.listener == *settings || !control.is_finished() => watched,
-            Some(watched) if control.is_running() && watched.listener.covers(settings) => watched,
-            earlier => self.replace_settings(earlier, settings).await?,
+        let coverage = match self.coverage.clone() {
+            Some(earlier) if earlier.listener == *settings || !control.is_finished() => earlier,
+            Some(earlier) if control.is_running() && earlier.listener.covers(settings) => earlier,
+            earlier => {
+                self.dismiss_listener().await?;
+                self.new_coverage(earlier, settings).await?
+            }
         };
-        self.watched = Some(watched.clone());
+        self.coverage = Some(coverage.clone());
         // Locking refreshes the consent only for an existing watch. A new one gets its first value here.
         let plan = protector.link.active_plan();
         self.accepts_loss |= plan.is_some_and(|plan| plan.accepts_loss);
         self.observe().await;
-        Ok(watched)
+        Ok(coverage)
     }
 
-    /// Lets the `earlier` watch's listener exit, and returns a watch with the new settings.
-    ///
-    /// The wait also ends, without an error, if that listener stores a write or outlasts
-    /// `START_TIMEOUT`. It then keeps its old settings, and the new ones apply to the next listener.
-    async fn replace_settings(
-        &self,
-        earlier: Option<WriteHold>,
-        settings: &Settings,
-    ) -> Result<WriteHold, Unknown> {
+    /// Tells any listener to exit, and waits until it has exited, has a replay to finish, or has outlasted
+    /// `START_TIMEOUT`. All three return `Ok`, so the listener may still be running.
+    async fn dismiss_listener(&self) -> Result<(), Unknown> {
         let (protector, control) = (self.protector, self.protector.control());
         protector.helper.create_directory()?;
-        control.set_standby(false)?;
+        control.set_wanted(false)?;
         let deadline = Instant::now() + START_TIMEOUT;
         while control.is_running() && control.is_finished() && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
+        Ok(())
+    }
+
+    /// Returns the coverage for `settings`. `earlier` is that of the watch in progress, if any.
+    async fn new_coverage(
+        &self,
+        earlier: Option<Coverage>,
+        settings: &Settings,
+    ) -> Result<Coverage, Unknown> {
         // Without a watch, a report is one that an earlier release has read and left behind.
         if earlier.is_none() {
-            control.clear_report()?;
+            self.protector.control().clear_report()?;
         }
         // Missed rows are measured against the gaps to the peers when the watch began.
         let row_gaps = match earlier.filter(|it| !it.listener.peers.is_empty()) {
             _ if settings.peers.is_empty() => RowGaps::default(),
             Some(earlier) => earlier.row_gaps,
-            None => protector.row_gaps(&RowGaps::default()).await,
+            None => self.protector.row_gaps(&RowGaps::default()).await,
         };
-        Ok(WriteHold {
+        Ok(Coverage {
             listener: settings.clone(),
             row_gaps,
         })
@@ -167,7 +192,7 @@ impl Standby<'_> {
     /// Takes a sample, up to and including the first one after the plan and the replay have ended. The
     /// listener then exits, and a later sample would report an operator's restart as the plan's loss.
     async fn observe_until_over(&mut self, has_plan_ended: bool) {
-        let is_over = self.watched.is_some() && has_plan_ended && self.is_idle();
+        let is_over = self.coverage.is_some() && has_plan_ended && self.is_idle();
         let has_last_sample = is_over && self.cache.was_over;
         self.cache.was_over = is_over;
         if !has_last_sample {
@@ -186,12 +211,12 @@ impl Standby<'_> {
 
     /// Applies the table at the top of this file.
     async fn maintain(&mut self, plan: Option<ActivePlan>) -> Result<(), Unknown> {
-        let Some(watched) = self.watched.clone() else {
+        let Some(coverage) = self.coverage.clone() else {
             return Ok(());
         };
         let (protector, control) = (self.protector, self.protector.control());
         let is_wanted = plan.is_some_and(|plan| plan.needs_listener(self.restarted_by));
-        control.set_standby(is_wanted)?;
+        control.set_wanted(is_wanted)?;
         let listener = match control.is_running() {
             true => Listener::Running,
             false if self.has_listener_run => Listener::Exited,
@@ -205,16 +230,16 @@ impl Standby<'_> {
             Listener::Exited | Listener::NeverRan if is_idle && plan.is_none() => {
                 // Waiting for the session while the record is locked could deadlock.
                 if let Some(session) = Session::try_open(protector).await
-                    && session?.state.hold.is_none()
+                    && session?.state.restart_coverage.is_none()
                 {
                     self.end_watch();
                 }
             }
             Listener::Exited if !is_idle || is_wanted => {
-                let last_start = self.cache.restarted_at;
+                let last_start = self.cache.listener_respawned_at;
                 if last_start.is_none_or(|at| at.elapsed() >= RESTART_INTERVAL) {
-                    self.cache.restarted_at = Some(Instant::now());
-                    let job = Job::Listen(watched.listener);
+                    self.cache.listener_respawned_at = Some(Instant::now());
+                    let job = Job::Listen(coverage.listener);
                     protector.helper.spawn(job).await?;
                 }
             }

@@ -21,7 +21,7 @@ use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 
 use crate::protection::Protector;
-use crate::protection::state::{State, WriteHold};
+use crate::protection::state::{Coverage, State};
 use crate::storage::files::{self, run_blocking};
 use crate::storage::json_file;
 
@@ -29,7 +29,8 @@ use crate::storage::json_file;
 #[serde(default)]
 pub struct Record {
     /// Set while the node is watched.
-    pub(super) watched: Option<WriteHold>,
+    #[serde(rename = "watched")]
+    pub(super) coverage: Option<Coverage>,
     /// A listener has run during this watch, so one that is missing is started again.
     #[serde(rename = "can_listen")]
     pub(super) has_listener_run: bool,
@@ -38,7 +39,9 @@ pub struct Record {
     /// The plan has consent to lose replicated writes. During a watch it follows the active plan. It
     /// keeps its last value after the plan, for losses that are found later, until `end_watch`.
     pub(super) accepts_loss: bool,
-    pub(super) watch: Watch,
+    /// Compares successive samples, to find periods in which nothing received the peers' writes.
+    #[serde(rename = "watch")]
+    pub(super) outage_detector: Watch,
     /// The findings for the node's next `Replay`.
     pub notes: Vec<String>,
     /// The possible losses that have not reached the ledger.
@@ -54,7 +57,7 @@ pub struct Cache {
     /// The last plan for which this daemon has checked whether peers replicate to the node.
     pub(super) checked_plan: Option<PlanId>,
     /// When a missing listener was last started again.
-    pub(super) restarted_at: Option<Instant>,
+    pub(super) listener_respawned_at: Option<Instant>,
     /// The last pass found that the plan had ended, and that every stored write was delivered.
     pub(super) was_over: bool,
 }
@@ -79,7 +82,7 @@ impl Protector {
             *cache = self.load_standby().await?;
         }
         if let Some(plan) = self.link.active_plan()
-            && cache.record.watched.is_some()
+            && cache.record.coverage.is_some()
         {
             cache.record.accepts_loss = plan.accepts_loss;
         }
@@ -96,15 +99,15 @@ impl Protector {
         // A damaged record must not keep the node from returning to rotation.
         let read =
             read.inspect_err(|error| tracing::warn!(%error, "ignoring the standby's record"));
-        let may_have_held_loss = read.is_err() && state.replicates;
+        let may_hide_loss = read.is_err() && state.replicates;
         let mut record = read.ok().flatten().unwrap_or_default();
         let stored = Some(serde_json::json!(record));
-        if may_have_held_loss {
+        if may_hide_loss {
             record.unreported.extend(Note::Interrupted.loss(false));
         }
         // An earlier release keeps no record for its listener.
-        if state.hold.is_some() {
-            (record.watched, record.has_listener_run) = (state.hold, true);
+        if state.restart_coverage.is_some() {
+            (record.coverage, record.has_listener_run) = (state.restart_coverage, true);
         }
         Ok(Cache {
             record,

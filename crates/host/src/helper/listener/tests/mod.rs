@@ -111,7 +111,7 @@ fn replay_continues_in_order_when_its_address_is_rate_limited() {
                 assert!(send(database, format!("[0,{sequence}]")).await);
             }
             node.control.release().unwrap();
-            node.control.set_standby(false).unwrap();
+            node.control.set_wanted(false).unwrap();
             until(|| !node.control.is_running()).await;
             assert_eq!(*applied.lock().unwrap(), [(0, 0), (0, 1)]);
         }
@@ -145,7 +145,7 @@ async fn crash_and_restart(settings: Settings) {
     until(|| control.is_finished()).await;
     assert_eq!(*applied.lock().unwrap(), [(0, 0), (0, 1), (0, 2), (0, 3)]);
     assert_eq!(control.report().unwrap().replayed, 3);
-    control.set_standby(false).unwrap();
+    control.set_wanted(false).unwrap();
     until(|| !control.is_running()).await;
 }
 
@@ -249,7 +249,7 @@ impl Fixture {
     async fn start(settings: &Settings) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let control = Control::new(directory.path());
-        control.set_standby(true).unwrap();
+        control.set_wanted(true).unwrap();
         control.release().unwrap();
         let (own, path) = (settings.clone(), directory.path().to_owned());
         tokio::spawn(async move { run(own, &path).await.unwrap() });

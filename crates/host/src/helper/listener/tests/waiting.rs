@@ -74,7 +74,7 @@ fn requests_are_delivered_after_the_release_unless_their_client_has_gone() {
             }
             assert!(received.lock().unwrap().is_empty());
             node.control.release().unwrap();
-            node.control.set_standby(false).unwrap();
+            node.control.set_wanted(false).unwrap();
             for request in patient {
                 assert_eq!(request.await.unwrap().unwrap(), "200");
             }
