@@ -152,8 +152,18 @@ impl Location {
 
 impl FileJob {
     /// Whether the job must wait for other jobs on the copies.
-    pub(crate) const fn needs_lock(&self) -> bool {
-        !matches!(self, Self::Survey | Self::List)
+    ///
+    /// `List` waits only if it may have a restore to finish, because a trial can keep the lock for minutes.
+    /// This release never starts that kind of restore, so none appears after the check.
+    pub(crate) fn needs_lock(&self, data_dir: &Path) -> bool {
+        match self {
+            Self::Survey => false,
+            Self::List => match Store::open(data_dir) {
+                Ok(store) => store.unfinished_restore().is_some(),
+                Err(_) => data_dir.exists(),
+            },
+            _ => true,
+        }
     }
 
     /// Runs the job, and returns its result as JSON. `is_wanted` tells whether the daemon is still
@@ -301,8 +311,25 @@ pub(crate) fn model_of<'a>(model_files: &'a BTreeMap<String, Vec<String>>, path:
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::DirBuilderExt;
+
     use super::Action::{Keep, Remove, Rewrite};
     use super::*;
+
+    #[test]
+    fn list_takes_the_lock_only_to_finish_a_restore() {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir = directory.path().join("data");
+        assert!(!FileJob::List.needs_lock(&data_dir));
+        let mut private = fs::DirBuilder::new();
+        private.recursive(true).mode(0o700);
+        let store = data_dir.join(".aegis-updates");
+        private.create(&store).unwrap();
+        assert!(!FileJob::List.needs_lock(&data_dir));
+        private.create(store.join("going-back")).unwrap();
+        assert!(FileJob::List.needs_lock(&data_dir));
+        assert!(!FileJob::Survey.needs_lock(&data_dir));
+    }
 
     #[test]
     fn restore_of_a_converted_copy_removes_only_collections() {

@@ -178,8 +178,8 @@ pub async fn execute(
             encode(conversion::run(&location, &job, adapter, still_wanted).await)
         }
         Job::Files(location, job) => {
-            let lock = job.needs_lock().then(|| lock_copies(directory));
-            let _lock = lock.transpose()?;
+            let needs_lock = job.needs_lock(&location.path);
+            let _lock = needs_lock.then(|| lock_copies(directory)).transpose()?;
             // A later daemon may have started the database while this job waited for the lock.
             if !still_wanted() {
                 return Ok(());
