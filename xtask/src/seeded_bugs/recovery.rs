@@ -8,8 +8,8 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     patch(
         "recovery-accepts-loss",
         "crates/core/src/data/decision.rs",
-        ".partition(|loss| facts.accepts(&loss.model));",
-        ".partition(|loss| facts.accepts(&loss.model) || PLANTED && policy.recovery);",
+        ".partition(|loss| facts.consent_covers(&loss.model));",
+        ".partition(|loss| facts.consent_covers(&loss.model) || PLANTED && policy.recovery);",
     ),
     // R1: a primary that responds is stopped after its handover has failed.
     patch(
@@ -210,8 +210,8 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     patch(
         "missing-route-passes",
         "crates/core/src/data/reading/state.rs",
-        "target.lacks(&loss.model)",
-        "!PLANTED && target.lacks(&loss.model)",
+        "self.lacks(&loss.model)",
+        "!PLANTED && self.lacks(&loss.model)",
     ),
     // R14: the time of the data checks counts against the release.
     patch(

@@ -11,8 +11,11 @@
 //! | Other rollback | `UnreadableModels` | What can be neither read nor converted | Its later changes |
 //!
 //! A row only proposes a start and lists its losses. Every proposal then passes `require_consent`,
-//! which refuses it unless `--accept-loss` names each model with a loss. An automatic rollback
+//! which refuses it unless `--accept-loss` covers each model with a loss. An automatic rollback
 //! accepts no loss, so it proceeds only if it keeps everything.
+//!
+//! `--accept-loss` covers the models that it names (`DataPolicy::accepts`). If it names `other-files`,
+//! it also covers `Layout::in_other_files`. `Facts::consent_covers` tests for both.
 
 mod conversions;
 mod forward;
@@ -184,7 +187,7 @@ fn require_consent(facts: &Facts, proposal: Judgement) -> Result<Start, Stop> {
     let policy = &facts.task.policy;
     let (accepted, refused): (Vec<_>, Vec<_>) = losses
         .into_iter()
-        .partition(|loss| facts.accepts(&loss.model));
+        .partition(|loss| facts.consent_covers(&loss.model));
     if refused.is_empty() {
         let accepted = accepted.into_iter().map(Finding::Accepted);
         start.findings.extend(accepted);
@@ -226,8 +229,10 @@ fn without_directory(facts: &Facts) -> Result<Vec<Loss>, Stop> {
         return Err(Hold::NoSuchCopy(copy.clone()).into());
     }
     match (&facts.live, facts.layout.storage) {
-        // A restart is in progress, and the verified process is already gone. What clients may have
-        // written to its unverified successor (`Exposed`) is not counted as a loss here.
+        // The verified process is gone, and its successor has not passed verification. Without a
+        // copy that is always `Exposed`, even if no client had access, so it is no evidence of writes.
+        // Counting a loss would block the automatic rollback of a failed release. The price is that
+        // a database in memory loses, without further consent, what clients did write to it.
         _ if facts.situation != Situation::Verified => Ok(Vec::new()),
         (Live::Stopped, _) => Ok(Vec::new()),
         (Live::Counted(live), Storage::Memory) => Ok(live.losses(&Reading::default())),
@@ -259,21 +264,26 @@ fn uncounted_changes(models: &BTreeSet<String>) -> Vec<Loss> {
     models.iter().map(loss).collect()
 }
 
-/// Returns the models in memory of which a new process found every kind of record. If the current
-/// process has never unsealed a model, it is enough that the new one finds it sealed too.
-fn survivors(facts: &Facts, reading: &Reading) -> BTreeSet<String> {
-    let models = facts.layout.in_memory.iter();
-    let survivors = models.filter(|model| {
-        let is_sealed = |it: &Reading| it.sealed.contains(*model) && !it.has_records(model);
-        if is_sealed(reading) && facts.counted().is_some_and(is_sealed) {
-            return true;
-        }
-        let is_found = |item| reading.items(model).and_then(|it| it.get(item)) > Some(&0);
-        let live = facts.counted().and_then(|live| live.items(model));
-        let mut live = live.into_iter().flatten();
-        reading.has_records(model) && live.all(|(item, count)| *count == 0 || is_found(item))
-    });
-    survivors.cloned().collect()
+/// Returns the models in memory that a restart keeps. `target` is what the target read in its trial.
+fn survivors(facts: &Facts, target: &Reading) -> BTreeSet<String> {
+    let live = facts.counted();
+    let mut models = facts.layout.in_memory.clone();
+    models.retain(|it| stays_sealed(it, live, target) || keeps_every_item(it, live, target));
+    models
+}
+
+/// Whether both processes find the model sealed: locked, and counted as empty until an operator
+/// unlocks it. The live process then shows no record that the target lacks.
+fn stays_sealed(model: &str, live: Option<&Reading>, target: &Reading) -> bool {
+    let is_sealed = |it: &Reading| it.sealed.contains(model) && !it.has_records(model);
+    is_sealed(target) && live.is_some_and(is_sealed)
+}
+
+/// Whether the target has records of the model, with some in each item where the live process has any.
+fn keeps_every_item(model: &str, live: Option<&Reading>, target: &Reading) -> bool {
+    let is_found = |item: &str| target.count(model, item).is_some_and(|count| count > 0);
+    let mut live_items = live.and_then(|it| it.items(model)).into_iter().flatten();
+    target.has_records(model) && live_items.all(|(item, count)| *count == 0 || is_found(item))
 }
 
 fn does_not_start(detail: &str) -> Hold {

@@ -118,7 +118,7 @@ impl Facts {
 
     /// Whether the operator has accepted a loss in this model, by its name or through `other-files`.
     /// `DataPolicy::accepts` tests only the name, because it does not know the host's layout.
-    pub(super) fn accepts(&self, model: &str) -> bool {
+    pub(super) fn consent_covers(&self, model: &str) -> bool {
         let accepted = self.task.policy.accepted(&self.layout.in_other_files);
         accepted.contains(model)
     }

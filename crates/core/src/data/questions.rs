@@ -174,7 +174,7 @@ impl Facts {
         }
         let excused = &outcome.torn | &self.layout.in_memory;
         let mut models = losses.iter().map(|loss| &loss.model);
-        models.any(|model| !excused.contains(model) && !self.accepts(model))
+        models.any(|model| !excused.contains(model) && !self.consent_covers(model))
     }
 
     /// Returns the models whose files may differ from those in `copy`.

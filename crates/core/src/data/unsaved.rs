@@ -29,7 +29,7 @@ pub(super) fn find(
             || live.unsaved.contains(model)
             || facts.layout.in_memory.contains(model)
             || live.awaits_save(model, trials[1])
-            || facts.accepts(model))
+            || facts.consent_covers(model))
     });
     let [mut renamed, in_control] = trials.map(|trial| renamed_tables(&held, trial));
     renamed.retain(|table| in_control.contains(table));

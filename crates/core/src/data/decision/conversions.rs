@@ -12,7 +12,7 @@ use crate::data::unknown::Unknown;
 pub(super) struct Conversions {
     /// The restore that installs each converted model.
     pub proven: BTreeMap<String, Restore>,
-    /// The models that another attempt may convert, unless their loss is accepted.
+    /// The models that another attempt may convert, unless `--accept-loss` names them.
     pub interrupted: Vec<(String, Unknown)>,
 }
 
@@ -24,6 +24,7 @@ impl Conversions {
                 Outcome::Proven(restore) => {
                     conversions.proven.insert(model, *restore);
                 }
+                // The name is enough here, because `other-files` covers no convertible model.
                 Outcome::Interrupted(why) if !facts.task.policy.accepts(&model) => {
                     conversions.interrupted.push((model, why));
                 }

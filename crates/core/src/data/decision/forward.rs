@@ -53,6 +53,7 @@ fn lost_in_last_attempt(facts: &Facts) -> Vec<Loss> {
 fn is_rehearsed(facts: &Facts) -> bool {
     facts.survivors().is_some_and(|survivors| {
         let mut in_memory = lost_with_process(facts, survivors).into_iter();
+        // The name is enough here, because `other-files` covers only stored models.
         in_memory.all(|loss| facts.task.policy.accepts(&loss.model))
     })
 }

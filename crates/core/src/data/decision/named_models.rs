@@ -1,4 +1,4 @@
-//! Proposes `restart --restore-copy`. It restores only the models that `--accept-loss` names, so the
+//! Proposes `restart --restore-copy`. It restores only the models that `--accept-loss` covers, so the
 //! operator has accepted the loss of their later changes.
 //!
 //! | Case, in order | Refusal |
@@ -23,15 +23,15 @@ pub(super) fn propose(facts: &Facts, copy: &CopyId) -> Result<Judgement, Stop> {
     if copy.is_converted() || !facts.copies.iter().any(|known| known.id == *copy) {
         return Err(Hold::NoSuchCopy(copy.clone()).into());
     }
-    let models = accepted_restorable(facts);
+    let models = covered_restorable(facts);
     check_names(facts, &models)?;
     let expected = match facts.task.policy.skip_rehearsal {
         true => None,
         false => Some(read_copy(facts, copy, &models)?),
     };
     let loss = |model: &String| Loss::new(model, Amount::ChangesSince(copy.clone()));
-    let named = models.intersection(&facts.task.policy.accept_loss);
-    let losses = merge(named.map(loss).collect(), facts.situation.missing());
+    let named = explicitly_named(facts, &models);
+    let losses = merge(named.iter().map(loss).collect(), facts.situation.missing());
     let start = Start {
         survivors: expected.as_ref().map(|it| survivors(facts, it)),
         restores: vec![Restore {
@@ -78,10 +78,16 @@ fn read_copy(facts: &Facts, copy: &CopyId, models: &BTreeSet<String>) -> Result<
     Ok(reading.clone())
 }
 
-/// Returns the models whose loss is accepted and that have files to restore.
-pub(super) fn accepted_restorable(facts: &Facts) -> BTreeSet<String> {
+/// Returns the models to restore: those that the consent covers and that have files.
+pub(super) fn covered_restorable(facts: &Facts) -> BTreeSet<String> {
     let accepted = facts.task.policy.accepted(&facts.layout.in_other_files);
     let has_files =
         |model: &&String| facts.layout.restorable.contains(*model) || *model == OTHER_FILES;
     accepted.iter().filter(has_files).cloned().collect()
+}
+
+/// Returns the `restored` models that get a loss of their own. The rest are restored as part of
+/// `other-files`, and its one loss stands for them, so the report uses the operator's own names.
+pub(super) fn explicitly_named(facts: &Facts, restored: &BTreeSet<String>) -> BTreeSet<String> {
+    restored & &facts.task.policy.accept_loss
 }

@@ -15,7 +15,7 @@
 use std::collections::BTreeSet;
 
 use super::conversions::Conversions;
-use super::named_models::accepted_restorable;
+use super::named_models::{covered_restorable, explicitly_named};
 use super::{Judgement, Restore, Start, does_not_start, keep_files, survivors, uncounted_changes};
 use crate::data::conversion::{Outcome, convert};
 use crate::data::copy::{CopyId, CopyKind};
@@ -70,14 +70,14 @@ fn gets_own_files(facts: &Facts, copy: Option<&CopyId>) -> Result<bool, Stop> {
     })
 }
 
-/// Proposes to restore exactly the models that the operator named.
+/// Proposes to restore exactly the models that `--accept-loss` covers.
 fn without_trial(facts: &Facts, copy: Option<&CopyId>) -> Judgement {
     let missing = facts.situation.missing();
-    let models = accepted_restorable(facts);
+    let models = covered_restorable(facts);
     let Some(copy) = copy.filter(|_| !models.is_empty()) else {
         return keep_files(missing);
     };
-    let changes = uncounted_changes(&(&models & &facts.task.policy.accept_loss));
+    let changes = uncounted_changes(&explicitly_named(facts, &models));
     let mut start = Start::default();
     start.restores.push(Restore {
         copy: copy.clone(),
@@ -192,11 +192,11 @@ fn restore_unreadable(
         target.map_err(does_not_start)?;
         return Ok((None, unrestorable));
     };
-    let cost = evidence::cost_of_restore(facts, copy, &models, target.ok())?;
+    let (target_on_copy, losses) = evidence::cost_of_restore(facts, copy, &models, target.ok())?;
     let restore = Restore {
         copy: copy.clone(),
         models: Some(models),
-        expected: Some(cost.restored.clone()),
+        expected: Some(target_on_copy.clone()),
     };
-    Ok((Some(restore), merge(cost.losses, unrestorable)))
+    Ok((Some(restore), merge(losses, unrestorable)))
 }

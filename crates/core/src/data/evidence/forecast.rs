@@ -8,7 +8,7 @@
 //! | Reads less of another model | `RollbackWouldLose` |
 
 use super::trials::{compares_values, writer_then_target};
-use super::unreadable::unexpired;
+use super::unreadable::shrunk_without_expiry;
 use crate::data::facts::{Facts, Stop};
 use crate::data::reading::{Loss, Reading};
 use crate::data::reasons::Finding;
@@ -51,7 +51,7 @@ fn unread_by_old(facts: &Facts, new: &Reading, old: &Reading) -> Result<Vec<Loss
                 facts.confirming_trial(&[facts.task.target, facts.writer], &loss.model)?
             && let (Ok(later), Ok(old_again)) = (again.step(0), again.step(1))
         {
-            losses.extend(unexpired([new, old], later).loss(&loss.model, old_again));
+            losses.extend(shrunk_without_expiry([new, old], later).loss(&loss.model, old_again));
         } else {
             losses.push(loss);
         }

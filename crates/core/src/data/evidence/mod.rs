@@ -11,6 +11,19 @@
 //! | Starts on an intact copy | The losses that `unreadable` finds |
 //! | Starts on a torn copy, in the rollback of a drained node | A hold |
 //! | Starts on a torn copy otherwise | The losses in the intact models, and a finding for each torn one |
+//!
+//! The target is the binary to start, and the writer is the one that wrote the files. Four checks ask
+//! what is wrong with a reading, `after`, that was not wrong with a reference, `before`:
+//!
+//! | Term | Call | In `after` |
+//! |---|---|---|
+//! | Hidden records | `after.newly_hidden(before)` | The binary lacks a model in which `before` counted records |
+//! | Ignored files | `after.newly_ignored(before)` | The binary lacks a model whose files have content |
+//! | Unread files | `after.newly_unread(before)` | The binary has the model, but gets no record from these files |
+//! | Damage | `after.damage_since(before)` | Files are unread, or a model is empty and no file confirms that |
+//!
+//! Plain differences run in time order, like a subtraction: `before.losses(after)`, and likewise
+//! `loss`, `changed_values` and `emptied_by`.
 
 mod forecast;
 mod restore_cost;

@@ -6,6 +6,10 @@
 //! | Equal the copy's | | What the target still does not read |
 //! | Differ | Are proven equal | None |
 //! | Differ | Differ, or cannot be compared | Every change since the copy |
+//!
+//! A trial's reading is named after its binary and its input: `writer_on_copy` is what the writer
+//! reads from the copy, and `writer_on_files` what it reads from the current files. `live` is the
+//! running process's count.
 
 use std::collections::BTreeSet;
 
@@ -14,22 +18,14 @@ use crate::data::facts::{Facts, Files, Stop, Trial};
 use crate::data::reading::{Amount, Loss, Reading, models_of};
 use crate::data::reasons::Hold;
 
-/// What restoring some models from the target's own copy would do.
-pub struct RestoreCost<'a> {
-    /// What the target reads from the copy.
-    pub restored: &'a Reading,
-    /// The models whose content is not proven to equal the copy's.
-    pub losses: Vec<Loss>,
-}
-
 /// Compares the content of `models` in the files with that in `copy`. The same binary hashes both,
-/// so the file format does not matter. `target` is what the target reads from the files.
+/// so the file format does not matter. Returns `target_on_copy` and the losses.
 pub fn cost_of_restore<'a>(
     facts: &'a Facts,
     copy: &CopyId,
     models: &BTreeSet<String>,
-    target: Option<&Reading>,
-) -> Result<RestoreCost<'a>, Stop> {
+    target_on_files: Option<&Reading>,
+) -> Result<(&'a Reading, Vec<Loss>), Stop> {
     let hashing = |files: &Files, binaries| {
         facts.trial(Trial {
             digests: models.clone(),
@@ -38,69 +34,71 @@ pub fn cost_of_restore<'a>(
     };
     let (both, writer) = ([facts.task.target, facts.writer], [facts.writer]);
     let on_copy = hashing(&Files::Copy(copy.clone()), &both)?;
-    let restored = on_copy.step(0).map_err(|detail| Hold::DoesNotStart {
+    let target_on_copy = on_copy.step(0).map_err(|detail| Hold::DoesNotStart {
         detail: detail.to_owned(),
     })?;
-    // What the writer reads from the copy, and from the current files.
-    let saved = on_copy.step(1).ok();
-    let current = match saved {
+    let writer_on_copy = on_copy.step(1).ok();
+    let writer_on_files = match writer_on_copy {
         Some(_) => hashing(&facts.files(), &writer)?.step(0).ok(),
         None => None,
     };
     let changed = facts.changed_since(copy)?;
 
+    let live = facts.counted();
+    let by_writer = writer_on_copy.zip(writer_on_files);
     let mut losses = Vec::new();
     for model in models.intersection(&changed) {
-        if !is_proven_equal(facts, model, restored, saved.zip(current)) {
-            let now = facts.counted().or(current);
-            losses.push(discarded_changes(model, now, restored, target));
+        if !is_proven_equal(live, model, target_on_copy, by_writer) {
+            // The operator is told what clients see, including unsaved records, so `live` comes first.
+            let now = live.or(writer_on_files);
+            let loss = discarded_changes(model, now, target_on_copy, target_on_files);
+            losses.push(loss);
         }
     }
-    if let Some(reader) = current.or(facts.counted()) {
+    // These checks concern the files. A process can hold records that they lack, so `live` comes last.
+    if let Some(in_files) = writer_on_files.or(live) {
         // These files are named, because an operator who repairs them may need no restore.
-        let mut damaged = reader.newly_unread(restored);
-        damaged.retain(|file| losses.iter().any(|loss| loss.model == file.model));
-        losses.extend(damaged);
+        let mut unread = in_files.newly_unread(target_on_copy);
+        unread.retain(|file| losses.iter().any(|loss| loss.model == file.model));
+        losses.extend(unread);
         // Restoring identical files does not make the target read more of them.
         let identical = models.difference(&changed);
-        losses.extend(identical.filter_map(|model| reader.loss(model, restored)));
+        losses.extend(identical.filter_map(|model| in_files.loss(model, target_on_copy)));
     }
-    Ok(RestoreCost { restored, losses })
+    Ok((target_on_copy, losses))
 }
 
 /// Whether the writer reads the whole model, with the same records, from the copy and the files.
 fn is_proven_equal(
-    facts: &Facts,
+    live: Option<&Reading>,
     model: &str,
-    restored: &Reading,
+    target_on_copy: &Reading,
     by_writer: Option<(&Reading, &Reading)>,
 ) -> bool {
-    let Some((saved, current)) = by_writer else {
+    let Some((writer_on_copy, writer_on_files)) = by_writer else {
         return false;
     };
     // A writer that drops a model at each start reads the same nothing from both.
-    let reads_all = saved.items(model) == restored.items(model)
-        && facts
-            .counted()
-            .is_none_or(|live| live.items(model) == current.items(model))
-        && (saved.has_records(model) || facts.counted().is_some());
+    let reads_all = writer_on_copy.items(model) == target_on_copy.items(model)
+        && live.is_none_or(|live| live.items(model) == writer_on_files.items(model))
+        && (writer_on_copy.has_records(model) || live.is_some());
     // A file that yields nothing may still hold what clients wrote.
-    let has_unread_file = models_of(&current.newly_unread(saved)).contains(model);
-    reads_all && !has_unread_file && saved.has_same_records(model, current)
+    let has_unread_file = models_of(&writer_on_files.newly_unread(writer_on_copy)).contains(model);
+    reads_all && !has_unread_file && writer_on_copy.has_same_records(model, writer_on_files)
 }
 
 /// Describes the loss of a model's changes, with the files that make its restore necessary.
 fn discarded_changes(
     model: &str,
     now: Option<&Reading>,
-    restored: &Reading,
-    target: Option<&Reading>,
+    target_on_copy: &Reading,
+    target_on_files: Option<&Reading>,
 ) -> Loss {
     let now = now.and_then(|now| now.total_with_expiring(model));
-    let copy = restored.total_with_expiring(model);
+    let copy = target_on_copy.total_with_expiring(model);
     let none = BTreeSet::new();
-    let unread_now = target.and_then(|it| it.unread_files.get(model));
-    let unread_in_copy = restored.unread_files.get(model).unwrap_or(&none);
+    let unread_now = target_on_files.and_then(|it| it.unread_files.get(model));
+    let unread_in_copy = target_on_copy.unread_files.get(model).unwrap_or(&none);
     let newly_unread = unread_now.unwrap_or(&none).difference(unread_in_copy);
     let unread = newly_unread.cloned().collect();
     Loss::new(model, Amount::Changes { now, copy, unread })

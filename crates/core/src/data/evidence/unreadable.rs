@@ -15,7 +15,7 @@
 //! | `OnlyLiveCount` | Otherwise | The lower counts that a recount confirms |
 //!
 //! Every case also reports the files that the target newly gets nothing from, and what an
-//! unverified binary has already lost.
+//! unverified binary has already lost. The parent module defines hidden, ignored, unread and damage.
 
 use std::collections::BTreeSet;
 
@@ -87,7 +87,7 @@ pub fn find(facts: &Facts, target: &Reading, torn: &BTreeSet<String>) -> Result<
         Case::OnlyLiveCount(live) => confirmed_by_recount(facts, live, target)?,
     };
     let unread_files = match (facts.counted(), case) {
-        (Some(live), _) => merge(live.hidden_by(target), target.newly_unread(live)),
+        (Some(live), _) => merge(target.newly_hidden(live), target.newly_unread(live)),
         (None, Case::WriterReads(writer, _)) => target.newly_unread(writer),
         // `damage` has reported them.
         (None, _) => Vec::new(),
@@ -189,7 +189,7 @@ fn compare(facts: &Facts, writer: &Reading, target: &Reading) -> Result<Vec<Loss
             && let Ok(writer_again) = read_again(facts.writer)?.step(0)
             && let Ok(target_again) = read_again(facts.task.target)?.step(0)
         {
-            let expected = unexpired([writer, target], writer_again);
+            let expected = shrunk_without_expiry([writer, target], writer_again);
             losses.extend(expected.loss(&loss.model, target_again));
         } else {
             losses.push(loss);
@@ -201,14 +201,18 @@ fn compare(facts: &Facts, writer: &Reading, target: &Reading) -> Result<Vec<Loss
 
 /// Returns the items of `later` that shrank between two earlier readings, unless they have lost their
 /// oldest record since. Expiry then explains the lower count, even if it repeats.
-pub fn unexpired([first, second]: [&Reading; 2], later: &Reading) -> Reading {
+pub fn shrunk_without_expiry([first, second]: [&Reading; 2], later: &Reading) -> Reading {
     let mut part = later.clone();
     part.retain(|model, item, _| {
         let [oldest_then, oldest_now] = [first, later].map(|it| it.oldest.get(model)?.get(item));
-        let has_shrunk = first.count(model, item) > second.count(model, item);
-        // `None` sorts before every timestamp. An item without a timestamp now therefore stays, and
-        // one that had none only then counts as expiring.
-        let is_expiring = oldest_now > oldest_then;
+        let [before, after] = [first, second].map(|it| it.count(model, item));
+        let has_shrunk = before.is_some_and(|before| after.is_none_or(|after| after < before));
+        let is_expiring = match (oldest_then, oldest_now) {
+            (Some(then), Some(now)) => now > then,
+            // The item has records that expire, and nothing shows that its oldest one has stayed.
+            (None, Some(_)) => true,
+            (_, None) => false,
+        };
         has_shrunk && !is_expiring
     });
     part

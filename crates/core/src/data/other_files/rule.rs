@@ -64,22 +64,20 @@ enum Case {
 }
 
 /// Whether a binary opened or deleted a file of an entry in its trial.
-///
-/// Without a trial, the copy stands in for it: the target is assumed to know exactly the entries that
-/// its copy has, and the writer to have made the others.
-///
-/// | Question | `Used` | `Unused` | `Untried` |
-/// |---|---|---|---|
-/// | Does the target use the file? | Yes | No | If the copy has the entry |
-/// | Does it belong to the writer? | Yes | If `introduced` | If `introduced`, or the copy lacks the entry |
-/// | Is it the writer's data? | Yes | If it belongs to the writer | If it belongs to the writer, or is a log |
-/// | Does a log's name make it a log? | Yes | Not if both are `Unused`, unless `introduced` | Yes |
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Usage {
     Used,
     Unused,
     /// There was no trial, or it could not observe which files were opened.
     Untried,
+}
+
+/// What the listings show about one file.
+struct FileRole {
+    /// It behaves like a log, or is named like one and may be the database's.
+    is_log: bool,
+    /// The writer needs it, and the target is another binary that does not use it.
+    is_ignored: bool,
 }
 
 /// Returns the files that have content in `before`, and that are gone or have collapsed in `after`.
@@ -199,8 +197,7 @@ impl<'a> Comparison<'a> {
     }
 
     fn case(&self, path: &str) -> Case {
-        let is_log = self.is_log(path);
-        let is_ignored = self.is_ignored_by_target(path);
+        let FileRole { is_log, is_ignored } = self.role(path);
         let has_writes = self.written_by_clients.contains(path);
         let has_content = has_writes || self.copy_has_entry_of(path);
         if is_ignored && !is_log && self.vanished.contains_key(&family(path)) {
@@ -220,31 +217,24 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Whether the file behaves like a log, or is named like one and may be the database's.
-    fn is_log(&self, path: &str) -> bool {
-        let is_consumed = self.consumed.as_ref().is_some_and(|it| it.contains(path));
-        let is_unused = self.usage(path) == [Usage::Unused, Usage::Unused];
-        let may_be_data = self.belongs_to_writer(path) || !is_unused;
-        is_consumed || (has_log_name(path) && may_be_data)
-    }
-
-    /// Whether the file is the writer's data, and the target does not use it. Without a trial, the
-    /// target is assumed to use only what its copy has, and the writer to use every log.
-    fn is_ignored_by_target(&self, path: &str) -> bool {
+    /// Without a trial, the copy stands in for it: the target is assumed to know exactly the entries
+    /// that its copy has, and the writer to have made the others.
+    fn role(&self, path: &str) -> FileRole {
         let [writer, target] = self.usage(path);
-        let is_assumed_used = target == Usage::Untried && self.copy_has_entry_of(path);
-        let is_used = target == Usage::Used || is_assumed_used;
-        let is_untried_log = writer == Usage::Untried && self.is_log(path);
-        let is_data = self.belongs_to_writer(path) || is_untried_log;
-        self.rollback.changes_binary && is_data && !is_used
-    }
-
-    /// Whether the file is the writer's and not an operator's. Without a trial, every new entry is.
-    fn belongs_to_writer(&self, path: &str) -> bool {
-        let [writer, _] = self.usage(path);
-        self.introduced_entries.contains(entry_of(path))
-            || writer == Usage::Used
-            || (writer == Usage::Untried && !self.copy_has_entry_of(path))
+        let is_in_copy = self.copy_has_entry_of(path);
+        let is_introduced = self.introduced_entries.contains(entry_of(path));
+        // Neither binary touches the entry, so it is an operator's, whatever its name.
+        let is_foreign = !is_introduced && writer == Usage::Unused && target == Usage::Unused;
+        let is_consumed = self.consumed.as_ref().is_some_and(|it| it.contains(path));
+        let is_log = is_consumed || (has_log_name(path) && !is_foreign);
+        let writer_needs = match writer {
+            Usage::Used => true,
+            Usage::Unused => is_introduced,
+            Usage::Untried => is_introduced || !is_in_copy || is_log,
+        };
+        let target_uses = target == Usage::Used || (target == Usage::Untried && is_in_copy);
+        let is_ignored = self.rollback.changes_binary && writer_needs && !target_uses;
+        FileRole { is_log, is_ignored }
     }
 
     /// Whether the copy has content in the file's top-level entry, under any file name.
@@ -310,58 +300,153 @@ mod tests {
         }
     }
 
+    /// Returns the first case and the first risk of a row with these columns:
+    ///
+    /// `copy | baseline | now | after_writer | after_target | flag`
+    ///
+    /// The first five are listings of `Rollback`, as `files` parses them. A blank has no files, and `?`
+    /// had no trial. The flag `restores` sets `restores_models`, and `less` sets `target_reads_less`.
+    fn judge(row: &str) -> (Option<Case>, Option<Risk>) {
+        let columns: Vec<&str> = row.split('|').map(str::trim).collect();
+        let [copy, baseline, now] = [0, 1, 2].map(|it| files(columns[it]));
+        let [writer, target] = [3, 4].map(|it| (columns[it] != "?").then(|| files(columns[it])));
+        let rollback = Rollback {
+            now: &now,
+            copy: &copy,
+            baselines: vec![&baseline],
+            after_writer: writer.as_ref(),
+            after_target: target.as_ref(),
+            changes_binary: true,
+            restores_models: columns[5] == "restores",
+            target_reads_less: columns[5] == "less",
+        };
+        let suspect = rollback.suspects().pop_first();
+        let case = suspect.map(|path| Comparison::of(&rollback).case(path));
+        (case, rollback.risks().into_values().next())
+    }
+
     #[test]
     fn rollback_needs_consent_only_for_content_that_the_target_would_miss() {
-        for (case, expected) in [
-            ("| !m=[] | m=[1] | !m=[1] | m=[1] |", Some(Hidden)),
-            ("| | m=[1] | !m=[1] | m=[1] |", Some(Hidden)),
-            ("| !m=[1] | m=[2] | !m=[2] | m=[2] |", Some(Hidden)),
-            (r#"| | m={"items":{},"clock":1} | ? | ? |"#, None),
-            ("| !m=N*170 | m=N*170 | ? | ? |", None),
-            ("| !m=[1,2] | m=[2,1] | ? | ? |", None),
-            (r#"| !m={"at":9} | m={"at":10} | ? | ? |"#, None),
-            // An earlier rollback left the file behind.
-            ("m=[1] | !m=[1] | m=[1,2] | ? | m=[1,2] |", Some(Unreadable)),
-            // Both binaries have the model.
-            ("m=[] | !m=[] | m=[1] | !m=[1] | !m=[1] |", None),
+        for (name, row, expected) in [
             (
+                "new model with client writes",
+                "| !m=[] | m=[1] | !m=[1] | m=[1] |",
+                Some(Hidden),
+            ),
+            (
+                "new model without a baseline",
+                "| | m=[1] | !m=[1] | m=[1] |",
+                Some(Hidden),
+            ),
+            (
+                "new model with a changed value",
+                "| !m=[1] | m=[2] | !m=[2] | m=[2] |",
+                Some(Hidden),
+            ),
+            (
+                "new model without records",
+                r#"| | m={"items":{},"clock":1} | ? | ? |"#,
+                None,
+            ),
+            (
+                "unchanged since the baseline",
+                "| !m=N*170 | m=N*170 | ? | ? |",
+                None,
+            ),
+            ("only reordered", "| !m=[1,2] | m=[2,1] | ? | ? |", None),
+            (
+                "only a timestamp changed",
+                r#"| !m={"at":9} | m={"at":10} | ? | ? |"#,
+                None,
+            ),
+            (
+                "left behind by an earlier rollback",
+                "m=[1] | !m=[1] | m=[1,2] | ? | m=[1,2] |",
+                Some(Unreadable),
+            ),
+            (
+                "both binaries have the model",
+                "m=[] | !m=[] | m=[1] | !m=[1] | !m=[1] |",
+                None,
+            ),
+            (
+                "emptied by the target",
                 "m=[1] | !m=N*60 | m=N*60 | !m=N*60 | !m=[] |",
                 Some(Unreadable),
             ),
             (
+                "renamed by the new release",
                 "m=[1] | !m.z=N | m.z=N | !m.z=N | m.z=N |",
                 Some(Unreadable),
             ),
-            // No release owns the file.
-            ("| | notes=x | notes=x | notes=x |", None),
             (
+                "operator's notes",
+                "| | notes=x | notes=x | notes=x |",
+                None,
+            ),
+            (
+                "text log",
                 "db.log=x | db.log=x | db.log=xx | ? | db.log=xx | restores",
                 None,
             ),
-            ("| | journal/a=x | journal/a=x | journal/a=x | less", None),
             (
+                "operator's journal, and fewer records",
+                "| | journal/a=x | journal/a=x | journal/a=x | less",
+                None,
+            ),
+            (
+                "operator's journal, and a restore",
                 "| | journal/a=x | journal/a=x | journal/a=x | restores",
                 None,
             ),
-            ("| | settings=[1] | ? | ? |", None),
-            // Logs.
-            ("| !oplog/1= | oplog/2= | ? | ? | restores", None),
-            ("| !oplog/1=head | oplog/2=head | ? | ? | restores", None),
+            ("file of every version", "| | settings=[1] | ? | ? |", None),
             (
+                "empty rotated log",
+                "| !oplog/1= | oplog/2= | ? | ? | restores",
+                None,
+            ),
+            (
+                "rotated log with only a header",
+                "| !oplog/1=head | oplog/2=head | ? | ? | restores",
+                None,
+            ),
+            (
+                "ignored log, known by its name",
                 "| !oplog/1= | oplog/2=x | ? | oplog/2=x |",
                 Some(Unreadable),
             ),
-            ("| !q= | q=x | !q= | q=x |", Some(Unreadable)),
-            ("q= | !q= | q=x | !q= | !q= |", None),
-            ("q= | !q= | q=x | !q= | !q= | less", Some(Unreadable)),
-            ("q= | !q= | q=x | !q= | !q= | restores", Some(Mismatched)),
-            ("oplog/1= | | oplog/2=x | ? | !oplog/3= |", None),
             (
+                "ignored log, known by being consumed",
+                "| !q= | q=x | !q= | q=x |",
+                Some(Unreadable),
+            ),
+            (
+                "log that the target applies",
+                "q= | !q= | q=x | !q= | !q= |",
+                None,
+            ),
+            (
+                "log that the target drops",
+                "q= | !q= | q=x | !q= | !q= | less",
+                Some(Unreadable),
+            ),
+            (
+                "log that is newer than the restored models",
+                "q= | !q= | q=x | !q= | !q= | restores",
+                Some(Mismatched),
+            ),
+            (
+                "log that the target applies and rotates",
+                "oplog/1= | | oplog/2=x | ? | !oplog/3= |",
+                None,
+            ),
+            (
+                "log that the restored models need",
                 "oplog/1=x | | oplog/2= | ? | ? | restores",
                 Some(Mismatched),
             ),
         ] {
-            assert_eq!(judge(case).1, expected, "{case}");
+            assert_eq!(judge(row).1, expected, "{name}");
         }
     }
 
@@ -382,26 +467,5 @@ mod tests {
         ] {
             assert_eq!(judge(row).0, Some(expected), "{row}");
         }
-    }
-
-    /// Returns the first case and the first risk of a row with these columns, where `?` is unknown:
-    /// the copy | the baseline | now | after the writer | after the target | flags.
-    fn judge(row: &str) -> (Option<Case>, Option<Risk>) {
-        let columns: Vec<&str> = row.split('|').map(str::trim).collect();
-        let [copy, baseline, now] = [0, 1, 2].map(|it| files(columns[it]));
-        let [writer, target] = [3, 4].map(|it| (columns[it] != "?").then(|| files(columns[it])));
-        let rollback = Rollback {
-            now: &now,
-            copy: &copy,
-            baselines: vec![&baseline],
-            after_writer: writer.as_ref(),
-            after_target: target.as_ref(),
-            changes_binary: true,
-            restores_models: columns[5] == "restores",
-            target_reads_less: columns[5] == "less",
-        };
-        let suspect = rollback.suspects().pop_first();
-        let case = suspect.map(|path| Comparison::of(&rollback).case(path));
-        (case, rollback.risks().into_values().next())
     }
 }

@@ -90,21 +90,27 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     /// Runs the restores that were recorded and have not completed (steps 4 and 5).
+    ///
+    /// On success, `unfinished` is empty and no longer delays a start. The phase stays as
+    /// `record_start` set it, even if the restores are abandoned: `Replaced` for a `--back-up-data`
+    /// copy, and otherwise `Unverified`.
     pub(super) async fn finish_restores(&mut self) -> Result<(), Unknown> {
         let is_due = |it: &Restart| !it.unfinished.is_empty() || it.restores_backup;
         let Some(mut restart) = self.records.restart.clone().filter(is_due) else {
             return Ok(());
         };
-        // An operator has lifted the start lock and started the database. The restores are dropped,
-        // because files must not change under a process.
         if matches!(self.host.process().await?, Process::Running(_)) {
-            // A half-restored `--back-up-data` copy must not count as restored, or step 5 would
-            // delete what a repeated rollback needs.
-            if restart.restores_backup && !restart.unfinished.is_empty() {
-                restart.restores.clear();
-            }
-            restart.unfinished.clear();
+            abandon_unfinished(&mut restart);
+        } else {
+            self.run_unfinished(&mut restart).await?;
         }
+        self.records.restart = Some(restart.clone());
+        self.store().await?;
+        self.delete_restored_backup(&restart).await
+    }
+
+    /// Replaces the files. On a full disk, it deletes the spare copies and tries once more.
+    async fn run_unfinished(&mut self, restart: &mut Restart) -> Result<(), Unknown> {
         for restore in &restart.unfinished {
             let (copy, models) = (&restore.copy, restore.models.as_ref());
             match self.host.restore(copy, models).await {
@@ -117,12 +123,25 @@ impl<H: DataHost> Step<'_, H> {
             }
         }
         restart.unfinished.clear();
-        self.records.restart = Some(restart.clone());
-        self.store().await?;
-        // A restored `--back-up-data` copy is deleted, or the next rollback would restore it again.
+        Ok(())
+    }
+
+    /// Deletes a restored `--back-up-data` copy, or the next rollback would restore it again.
+    async fn delete_restored_backup(&mut self, restart: &Restart) -> Result<(), Unknown> {
         for restore in restart.restores.iter().filter(|_| restart.restores_backup) {
             self.host.delete(&restore.copy).await?;
         }
         Ok(())
     }
+}
+
+/// Drops the restores, because an operator has lifted the start lock and started the database. Files
+/// must not change under a process.
+fn abandon_unfinished(restart: &mut Restart) {
+    // A half-restored `--back-up-data` copy must not count as restored, or step 5 would delete what a
+    // repeated rollback needs.
+    if restart.restores_backup && !restart.unfinished.is_empty() {
+        restart.restores.clear();
+    }
+    restart.unfinished.clear();
 }

@@ -1,11 +1,19 @@
 //! Copies the files of the stopped database, so that neither a restore nor the next binary can
 //! destroy the only instance of anything. An existing copy is never overwritten.
 //!
-//! | The files | `CopyKind` |
-//! |---|---|
-//! | The origin's, before an update with `--back-up-data` | `WholeDirectory` |
-//! | The origin's, before an update or a restart that restores nothing | `BeforeUpdate` |
-//! | Any others | `Replaced` |
+//! The origin's files are those of the last verified binary, while they have no copy yet. For `save`,
+//! the first row that applies gives the ID (`allocate_id`) and the kind (`kind_of`):
+//!
+//! | Case | ID | `CopyKind` |
+//! |---|---|---|
+//! | There is no data directory, or the task `is_irreversible` and so has no rollback | No copy | |
+//! | The `--back-up-data` copy `X` is about to be restored | `replaced-X`, or the next number if that is taken | `Replaced` |
+//! | The origin's files, before a `--back-up-data` update whose ID is unused | That ID | `WholeDirectory` |
+//! | The origin's files, before an update or a restart that restores nothing | The next number | `BeforeUpdate` |
+//! | Otherwise | The next number | `Replaced` |
+//!
+//! A repeat after a crash reuses the stored ID. `ensure_whole_copy` makes a `--back-up-data` copy
+//! that `save` did not.
 //!
 //! If the copy fails, so does the start, except in the two cases of `is_optional`.
 
@@ -33,13 +41,13 @@ impl<H: DataHost> Step<'_, H> {
             return Ok(None);
         }
         let (writer, is_origin) = (restart.last_binary(), restart.needs_origin_copy());
-        let whole_copy = match purpose {
+        let backup_id = match purpose {
             Purpose::BackedUpUpdate(id, owner) if is_origin && owner == writer => Some(id),
             _ => None,
         };
         let id = match &pending.save {
             Some(id) => id.clone(),
-            None => self.allocate_id(start, whole_copy).await?,
+            None => self.allocate_id(start, backup_id).await?,
         };
         // The ID is stored first, so that a repeat after a crash makes no second copy.
         self.records.restart = Some(Restart {
@@ -50,12 +58,7 @@ impl<H: DataHost> Step<'_, H> {
             ..restart.clone()
         });
         self.store().await?;
-        let is_plain_update = !task.is_rollback && start.restores.is_empty();
-        let kind = match whole_copy {
-            Some(whole) if *whole == id => CopyKind::WholeDirectory,
-            _ if is_origin && is_plain_update => CopyKind::BeforeUpdate,
-            _ => CopyKind::Replaced,
-        };
+        let kind = kind_of(restart, start, backup_id == Some(&id));
         // Read before the copy, so that a fence that is raised later does not vouch for it.
         let fence = self.host.fence();
         let mut saved = self.host.save(&id, kind, writer).await;
@@ -74,11 +77,11 @@ impl<H: DataHost> Step<'_, H> {
     async fn allocate_id(
         &mut self,
         start: &Start,
-        whole_copy: Option<&CopyId>,
+        backup_id: Option<&CopyId>,
     ) -> Result<CopyId, Unknown> {
         let name = match start.restores.first() {
             Some(restore) if start.restores_backup => Some(restore.copy.replaced()),
-            _ => whole_copy.cloned(),
+            _ => backup_id.cloned(),
         };
         let copies = self.host.copies().await?;
         let numbers = copies.iter().filter_map(|copy| copy.id.number());
@@ -105,6 +108,15 @@ impl<H: DataHost> Step<'_, H> {
             None => CopyKind::WholeDirectory,
         };
         self.host.save(id, kind, writer).await
+    }
+}
+
+fn kind_of(restart: &Restart, start: &Start, has_backup_id: bool) -> CopyKind {
+    let is_plain_update = !restart.task.is_rollback && start.restores.is_empty();
+    match has_backup_id {
+        true => CopyKind::WholeDirectory,
+        false if restart.needs_origin_copy() && is_plain_update => CopyKind::BeforeUpdate,
+        false => CopyKind::Replaced,
     }
 }
 

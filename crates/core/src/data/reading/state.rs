@@ -45,11 +45,11 @@ impl Reading {
             || self.models.contains_key(model))
     }
 
-    /// Returns the records of the models that `target` lacks. No trial needs to confirm this loss, and
-    /// none could before the records are saved.
-    pub fn hidden_by(&self, target: &Self) -> Vec<Loss> {
-        let mut losses = self.losses(target);
-        losses.retain(|loss| target.lacks(&loss.model));
+    /// Returns the records in `earlier` of the models that this binary lacks. No trial needs to confirm
+    /// this loss, and none could before the records are saved.
+    pub fn newly_hidden(&self, earlier: &Self) -> Vec<Loss> {
+        let mut losses = earlier.losses(self);
+        losses.retain(|loss| self.lacks(&loss.model));
         losses
     }
 
@@ -142,7 +142,7 @@ mod tests {
     #[test]
     fn missing_route_hides_only_a_model_with_records() {
         let target = seeking("keys=1", false);
-        let hidden = |live| text(reading(live).hidden_by(&target));
+        let hidden = |live| text(target.newly_hidden(&reading(live)));
         assert_eq!(hidden("objects/a=5 keys=2"), ["objects: 5 of 5 (a)"]);
         assert!(hidden("objects/a=0 keys=2").is_empty());
     }
@@ -151,7 +151,7 @@ mod tests {
     fn model_that_the_host_did_not_look_for_is_unknown() {
         let stored = r#"{"models":{"keys":{"Exact":{"keys":1}}}}"#;
         let stored: Reading = serde_json::from_str(stored).unwrap();
-        assert!(reading("objects/a=5").hidden_by(&stored).is_empty());
+        assert!(stored.newly_hidden(&reading("objects/a=5")).is_empty());
         let now = seeking("keys=1", true);
         assert_eq!(
             text(now.newly_ignored(&stored)),
