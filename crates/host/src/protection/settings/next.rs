@@ -135,7 +135,7 @@ impl NextStart {
         let [before, after] = [self.before.clone(), self.before.with(&self.edit)].map(|mut it| {
             // Another database may give the short flags a different meaning.
             it.arguments
-                .retain(|word| is_aegis || word.starts_with("--") || !word.starts_with('-'));
+                .retain(|word| is_aegis || !matches!(word.split('=').next(), Some("-p" | "-d")));
             CommandLine::parse(&it.arguments)
         });
         let default_port = || is_aegis.then(|| DEFAULT_PORT.to_owned());

@@ -349,7 +349,7 @@ async fn behind_fence(settings: &Settings, directory: &Path, work: impl Future<O
             sleep(POLL_INTERVAL).await;
         }
         work.await;
-        control.release()
+        Ok(control.release()?)
     };
     tokio::try_join!(run(settings.clone(), directory), release).unwrap();
 }
