@@ -114,10 +114,13 @@ fn copy_survives_a_manual_start_during_its_restore() {
         (restart.started, restart.restores_backup) = (Some(old), true);
         // The second attempt no longer finds an unfinished restore.
         for _ in 0..2 {
+            assert!(matches!(verify(host), Err(Hold::NotVerified(_))));
             host.protect(&rollback).unwrap();
             assert_eq!(host.host.copied_binaries().count(), 1);
             assert!(host.host.data.records.needs(&copy));
         }
+        switch(host, Checks::Counted, &rollback, Purpose::Rollback);
+        verify(host).unwrap();
     });
 }
 

@@ -152,6 +152,11 @@ impl Pending {
 }
 
 impl Restart {
+    /// Whether the restore of a `--back-up-data` copy has begun and is unfinished or was abandoned.
+    pub(super) const fn is_half_restored(&self) -> bool {
+        self.restores_backup && (!self.unfinished.is_empty() || self.restores.is_empty())
+    }
+
     pub const fn new(origin: Origin, task: DataTask) -> Self {
         Self {
             origin,

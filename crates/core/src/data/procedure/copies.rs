@@ -40,7 +40,10 @@ pub async fn retire_whole_copies(host: &mut impl DataHost, good: Digest) -> Resu
         is_irreversible: false,
     };
     for copy in expiry::unusable(&copies, reachable, &expiry::Retained::new()) {
-        if !host.load().await?.needs(&copy) && host.process().await? == Process::Running(good) {
+        let records = host.load().await?;
+        let is_needed =
+            records.needs(&copy) || records.restart.is_some_and(|it| it.is_half_restored());
+        if !is_needed && host.process().await? == Process::Running(good) {
             host.delete(&copy).await?;
         }
     }

@@ -139,7 +139,7 @@ impl<H: DataHost> Step<'_, H> {
 /// must not change under a process.
 fn abandon_unfinished(restart: &mut Restart) {
     // A half-restored `--back-up-data` copy must not count as restored, or step 5 would delete what a
-    // repeated rollback needs.
+    // repeated rollback needs. `verify` keeps the node out of rotation until then.
     if restart.restores_backup && !restart.unfinished.is_empty() {
         restart.restores.clear();
     }

@@ -64,6 +64,11 @@ async fn try_verify(host: &mut impl DataHost) -> Result<Verdict, Unknown> {
         let detail = "it is not running".to_owned();
         return Err(Unknown::NoResponse { detail });
     };
+    // Passing would put a mix of files into rotation, and expire the copy that repairs it.
+    if restart.is_half_restored() {
+        let why = "it was started during the restore of its data directory; repeat the rollback";
+        return Err(Unknown::unavailable(why));
+    }
     // The restart was abandoned before the stop.
     if restart.phase() == Phase::NotStarted && binary == restart.origin.binary {
         records.restart = None;
