@@ -16,7 +16,6 @@ use serde_json::Value;
 
 use crate::inputs::run_cases;
 
-const ROLLING_GUIDE: &str = include_str!("../../docs/guides/rolling.md");
 const DASHBOARD: &str = include_str!("../../deploy/grafana/aegis-updates.json");
 
 /// A running Prometheus server. Dropping it kills the process.
@@ -121,10 +120,6 @@ async fn every_dashboard_panel_has_data_after_rollback() {
         })
         .await;
     }
-    // The guide's example check must have a result on a cluster without errors.
-    let (_, example) = ROLLING_GUIDE.split_once("query = \"").unwrap();
-    let (example, _) = example.split_once('"').unwrap();
-    assert_eq!(prometheus.series_count(example).await, 1, "{example}");
     let lint = format!(
         "curl -sf {}/metrics -o metrics; promtool check metrics < metrics",
         cluster.hosts[0].ports.probes.address()

@@ -33,6 +33,7 @@ async fn send_every_request(version: &'static str) {
     models::incomplete_listing_proves_nothing(node).await;
     models::many_keys_are_listed_only_if_one_has_a_ttl(node).await;
     tables::renamed_table_is_live_and_missing_after_a_restart(node).await;
+    tables::own_statements_are_told_apart(node).await;
     tables::failed_query_is_not_a_missing_table(node).await;
     tables::file_that_is_not_loaded_survives_a_count(node).await;
     tables::every_row_is_compared(node).await;

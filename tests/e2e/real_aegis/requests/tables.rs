@@ -34,6 +34,16 @@ pub async fn renamed_table_is_live_and_missing_after_a_restart(node: &mut Node) 
     );
 }
 
+pub async fn own_statements_are_told_apart(node: &Node) {
+    let before = node.aegis().statement_counters(true).await.unwrap();
+    node.trial(&["sql"]).await;
+    node.sql("shop", "SELECT * FROM old").await;
+    let after = node.aegis().statement_counters(true).await.unwrap();
+    let own = after.own.total - before.own.total;
+    assert!(own > 0);
+    assert_eq!(after.all.total - before.all.total, own + 1);
+}
+
 pub async fn failed_query_is_not_a_missing_table(node: &Node) {
     node.proxy().rewrite = Some(("SELECT 1", "SELECT missing"));
     let reading = node.trial(&[]).await;
