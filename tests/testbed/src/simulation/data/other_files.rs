@@ -193,10 +193,13 @@ impl Data {
         }
     }
 
-    /// A restored model must start with the log that belongs to it.
-    pub(super) fn check_log_matches(&mut self) {
+    /// A restored model must start with the log that belongs to it. A release that cannot read the
+    /// log may start without it, if the operator has accepted that loss.
+    pub(super) fn check_log_matches(&mut self, conduct: Conduct) {
         let expected = self.promises.restored_log.take();
-        let matches = expected.is_none_or(|it| it == rows_of(&self.files, LOG));
+        let log = rows_of(&self.files, LOG);
+        let may_discard = !conduct.has_log && self.promises.accepted.contains(OTHER_FILES);
+        let matches = expected.is_none_or(|it| it == log) || may_discard && log.is_empty();
         self.promises
             .require("R13", matches, "pairs restored files with another", LOG);
     }

@@ -177,7 +177,7 @@ impl Data {
 
     /// Starts a binary on the files.
     pub fn start(&mut self, binary: Digest, conduct: Conduct) {
-        self.check_log_matches();
+        self.check_log_matches(conduct);
         self.unsaved_widgets.clear();
         let promises = &mut self.promises;
         let is_whole = !promises.is_half_restored;
