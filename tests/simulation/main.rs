@@ -120,6 +120,15 @@ fn recovery_with_data() {
     run_seeds(data_recovery::simulate, " --data");
 }
 
+/// These seeds lie beyond the usual range. They convert a model that an earlier attempt lacked,
+/// withdraw a rollback, and restore a file that is not a log.
+#[test]
+fn rare_recoveries_lose_no_data() {
+    for seed in [5054, 5597, 9720] {
+        assert_eq!(run(data_recovery::simulate, seed, false).failure, None);
+    }
+}
+
 #[test]
 fn recovery_with_quorum() {
     run_seeds(quorum_recovery::simulate, " --quorum");

@@ -106,6 +106,20 @@ fn release_that_empties_an_unknown_model_is_refused() {
 }
 
 #[test]
+fn emptied_model_is_noticed_after_a_withdrawn_rollback() {
+    for next in [Widgets::EmptiedLive, Widgets::Kept] {
+        after_update(next, |host, _| {
+            add_widget(host, true);
+            let recovery = DataTask::recovery(running(host));
+            restart(host, &update_to("next"));
+            host.protect(&recovery).unwrap();
+            let is_missing = matches!(host.verify(), Err(Hold::Missing(_)));
+            assert_eq!(is_missing, next != Widgets::Kept);
+        });
+    }
+}
+
+#[test]
 fn model_that_is_emptied_without_a_fence_is_noticed() {
     for is_verified in [true, false] {
         after_update(Widgets::EmptiedLive, |host, _| {

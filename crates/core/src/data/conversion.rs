@@ -55,9 +55,10 @@ pub(super) fn convert(facts: &Facts, model: &str) -> Result<Outcome, Stop> {
 fn is_complete(facts: &Facts, model: &str, exported: &Reading) -> Result<bool, Stop> {
     let is_verified = match &facts.situation {
         Situation::Verified | Situation::Fenced { .. } => true,
-        Situation::Exposed { missing } => {
+        Situation::Exposed { missing, suspect } => {
             let earlier = facts.earlier.as_ref();
             missing.iter().all(|loss| loss.model != model)
+                && !suspect.contains(model)
                 && earlier.is_some_and(|it| it.loss(model, exported).is_none())
         }
     };

@@ -12,7 +12,8 @@
 //!
 //! A row only proposes a start and lists its losses. Every proposal then passes `require_consent`,
 //! which refuses it unless `--accept-loss` covers each model with a loss. An automatic rollback
-//! accepts no loss, so it proceeds only if it keeps everything.
+//! accepts no loss, so it proceeds only if it keeps everything. The exception is a database without a
+//! data directory: see `without_directory`.
 //!
 //! `--accept-loss` covers the models that it names (`DataPolicy::accepts`). If it names `other-files`,
 //! it also covers `Layout::in_other_files`. `Facts::consent_covers` tests for both.

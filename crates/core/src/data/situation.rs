@@ -33,7 +33,12 @@ pub enum Situation {
     },
     /// An unverified binary has run, and clients may have written to it. The live files lack
     /// `missing`, and no copy is known to be current. Ends with the verification.
-    Exposed { missing: Vec<Loss> },
+    Exposed {
+        missing: Vec<Loss>,
+        /// The models that an earlier attempt lacked, unless that loss was accepted. New records
+        /// can hide it from a count.
+        suspect: BTreeSet<String>,
+    },
 }
 
 impl Situation {
@@ -66,7 +71,10 @@ impl Situation {
                     lost_by_target: if is_retry { missing } else { Vec::new() },
                 }
             }
-            _ => Self::Exposed { missing },
+            _ => Self::Exposed {
+                missing,
+                suspect: &restart.suspect - &restart.accepted,
+            },
         }
     }
 
@@ -86,7 +94,7 @@ impl Situation {
     /// Returns what those files are known to lack.
     pub fn missing(&self) -> Vec<Loss> {
         match self {
-            Self::Exposed { missing } => missing.clone(),
+            Self::Exposed { missing, .. } => missing.clone(),
             Self::Verified | Self::Fenced { .. } => Vec::new(),
         }
     }
@@ -104,7 +112,10 @@ mod tests {
         let [old, new] = ["old", "new"].map(|name| Digest::of(name.as_bytes()));
         let fence = |name: &str| (!name.is_empty()).then(|| Fence(name.to_owned()));
         let lost = || vec![Loss::new("keys", Amount::Uncounted)];
-        let exposed = || Situation::Exposed { missing: lost() };
+        let exposed = || Situation::Exposed {
+            missing: lost(),
+            suspect: ["documents".to_owned()].into(),
+        };
         let fenced = |lost_by_target| Situation::Fenced {
             copy: CopyId::numbered(1),
             was_converted: false,
@@ -128,6 +139,8 @@ mod tests {
                 restart: Some(Restart {
                     started,
                     missing: lost(),
+                    suspect: ["documents", "sql"].map(str::to_owned).into(),
+                    accepted: ["sql".to_owned()].into(),
                     ..Restart::new(origin, DataTask::recovery(new))
                 }),
                 ..Records::default()

@@ -133,7 +133,7 @@ fn confirmed_by_recount(
 
 /// Returns what went missing under an unverified binary, unless the target reads it again.
 fn lost_by_unverified_binary(facts: &Facts, target: &Reading) -> Result<Vec<Loss>, Stop> {
-    let Situation::Exposed { missing } = &facts.situation else {
+    let Situation::Exposed { missing, .. } = &facts.situation else {
         return Ok(Vec::new());
     };
     let still_missing = missing.iter().filter_map(|loss| match &facts.earlier {

@@ -67,7 +67,7 @@ pub fn finished_trial<'a>(facts: &'a Facts, binaries: &[Digest]) -> Option<&'a T
 /// Returns what an unverified binary has emptied. Clients may have written since, so even the restore
 /// of those files needs consent.
 fn still_missing(facts: &Facts, start: Start) -> Result<Judgement, Stop> {
-    let Situation::Exposed { missing } = &facts.situation else {
+    let Situation::Exposed { missing, .. } = &facts.situation else {
         return Ok(Judgement::new(start, None));
     };
     let known = missing.iter().find(|it| it.model == OTHER_FILES);

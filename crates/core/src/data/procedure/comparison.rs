@@ -280,7 +280,13 @@ fn tolerance(
     let restored: BTreeSet<&String> = restores.flat_map(|it| it.models.iter().flatten()).collect();
     let mut accepted = restart.task.policy.accepted(&layout.in_other_files);
     // The earlier counts include the records of a log that the operator agreed to discard.
-    if accepted.contains(OTHER_FILES) && restored.iter().any(|it| it.starts_with(PATH_PREFIX)) {
+    // A return to the origin's own files discards nothing that it counted.
+    let own_copy = restart.origin.copy.as_ref().map(|(copy, _)| copy);
+    let may_discard_log = restart.restores.iter().any(|restore| {
+        let mut models = restore.models.iter().flatten();
+        Some(&restore.copy) != own_copy && models.any(|it| it.starts_with(PATH_PREFIX))
+    });
+    if accepted.contains(OTHER_FILES) && may_discard_log {
         accepted.extend(layout.restorable);
     }
     let accepted = accepted.iter();
