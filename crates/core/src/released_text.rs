@@ -9,7 +9,7 @@ use std::ops::Range;
 use crate::fleet::observation::Outlook;
 use crate::plans::data_policy::REVIEW_PAUSE;
 
-/// Stands in for `Progress::outlook`, given a node's failure and its data notes.
+/// The fallback for `Progress::outlook`, given a node's failure and its data notes.
 pub fn outlook(detail: Option<&str>, notes: &[String]) -> Option<Outlook> {
     let has_note = |prefix: &str| notes.iter().any(|it| it.starts_with(prefix));
     let fallback = "the host will try to reinstall the binary that worked";
@@ -22,24 +22,24 @@ pub fn outlook(detail: Option<&str>, notes: &[String]) -> Option<Outlook> {
     }
 }
 
-/// Stands in for `DataStatus::rollback_needs_login`.
+/// The fallback for `DataStatus::rollback_needs_login`.
 pub fn needs_login(refusal: &str) -> bool {
     refusal.contains("`database.credentials_file`")
 }
 
-/// Stands in for `PreviewNode::handover_warning`.
+/// The fallback for `PreviewNode::handover_warning`.
 pub fn handover_warning(cautions: &[String]) -> Option<&String> {
     cautions
         .iter()
         .find(|it| it.contains(" is the database's primary: "))
 }
 
-/// Stands in for `PreviewNode::origin_failed`. Only an error from the origin names a URL.
+/// The fallback for `PreviewNode::origin_failed`. Only an error from the origin names a URL.
 pub fn is_origin_error(artifact_error: &str) -> bool {
     artifact_error.contains("://")
 }
 
-/// Stands in for `Preview::release_reused`.
+/// The fallback for `Preview::release_reused`.
 pub fn is_release_reused(selected_by: &str) -> bool {
     selected_by.starts_with("plan ") || selected_by == "an earlier upload"
 }

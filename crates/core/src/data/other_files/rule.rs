@@ -217,7 +217,7 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Without a trial, the copy stands in for it: the target is assumed to know exactly the entries
+    /// Without a trial, the copy decides: the target is assumed to know exactly the entries
     /// that its copy has, and the writer to have made the others.
     fn role(&self, path: &str) -> FileRole {
         let [writer, target] = self.usage(path);

@@ -36,7 +36,7 @@ pub struct Prepared {
 pub async fn rehearse(host: &mut impl DataHost, task: &DataTask) -> Result<Prepared, Hold> {
     let stored = host.load().await?;
     let mut records = stored.clone();
-    // The results of an earlier rehearsal must not stand in for this one.
+    // The results of an earlier rehearsal must not be reused.
     (records.rehearsed, records.readable) = (None, None);
     records.file_history.cleared = None;
     let mut step = Step { host, records };

@@ -8,7 +8,7 @@
 //! | `Standby` | Reach the database | Served | A write finds the port closed, or the daemon holds or dismisses the listener |
 //! | `Diverting` | Stored | Served | The queue is replayed or abandoned, or a hold shuts clients out |
 //! | `Closing` | Stored | Cannot connect | Open requests have finished or were cut |
-//! | `Fenced` | Stored | Shut out | The queue is replayed, which leads back to `Standby` |
+//! | `Fenced` | Stored | Shut out | The queue is replayed, and the listener returns to `Standby` |
 //! | `Off` | Reach the database | Served | The process exits |
 //!
 //! The daemon sets two independent switches, which the listener reads through `Lease`:

@@ -14,7 +14,7 @@ use crate::process::{self, Hidden, pm2_shell_command};
 
 const MOVE_ADVICE: &str = "Revert the edit, or see docs/reference/settings.md to move the node";
 
-/// A fact about the settings that does not stop a plan by itself.
+/// A fact about the settings that a plan reports to the operator.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Note {
     #[error("the rehearsal uses the running settings, because {0}")]

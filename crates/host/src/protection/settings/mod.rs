@@ -35,7 +35,7 @@ pub(super) struct Staged {
     was_tried: bool,
     next: NextStart,
     phase: EditPhase,
-    /// Leads back to the settings with which the database last served.
+    /// Restores the settings with which the database last served.
     undo: Edit,
 }
 

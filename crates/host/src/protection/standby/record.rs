@@ -74,7 +74,7 @@ impl Protector {
     }
 
     /// Locks the record, and loads it on first use. During a watch, it also refreshes `accepts_loss`,
-    /// so that whoever notes a loss uses the plan's current consent.
+    /// so that each loss is recorded under the plan's current consent.
     pub(in crate::protection) async fn standby(&self) -> Result<Standby<'_>, Unknown> {
         let mut cache = self.memory.standby.lock().await;
         if cache.stored.is_none() {
