@@ -16,6 +16,7 @@ mod encoding;
 pub mod fatal;
 mod history;
 pub mod member;
+mod mutex;
 pub mod network;
 pub mod pki;
 pub mod platform;

@@ -7,8 +7,10 @@ use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::SystemTime;
+
+use crate::mutex::MutexExt as _;
 
 /// Identifies a file across renames. The creation time distinguishes files that reuse an inode.
 type FileId = (u64, Option<SystemTime>);
@@ -56,7 +58,7 @@ pub(crate) fn copy_after_power_loss(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 fn synced() -> MutexGuard<'static, Synced> {
-    SYNCED.lock().unwrap_or_else(PoisonError::into_inner)
+    SYNCED.locked()
 }
 
 fn names(dir: &Path) -> io::Result<BTreeMap<OsString, FileId>> {

@@ -22,7 +22,7 @@ mod transfer;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
@@ -36,6 +36,7 @@ pub use self::error::{
 pub use self::propose::Reply;
 use self::reports::Reporter;
 pub use self::settings::{PeerSettings, RaftSnapshotPolicy, Settings, Timing};
+use crate::mutex::MutexExt as _;
 use crate::network::{LeaderContact, Network, PeerClient};
 use crate::pki::{self, Credentials};
 use crate::platform::run_blocking;
@@ -205,13 +206,7 @@ impl Member {
     /// Transfers leadership if possible, stops the Raft core and the listener, joins the WAL thread
     /// and closes the database. Later calls do nothing.
     pub async fn shutdown(&self) {
-        let Some(disk) = self
-            .0
-            .disk
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take()
-        else {
+        let Some(disk) = self.0.disk.locked().take() else {
             return;
         };
         self.transfer_before_shutdown().await;
@@ -221,8 +216,7 @@ impl Member {
         if let Err(error) = self.0.raft.try_shutdown().await {
             tracing::error!(%error, "the Raft core did not stop cleanly");
         }
-        let tasks =
-            std::mem::take(&mut *self.0.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        let tasks = std::mem::take(&mut *self.0.tasks.locked());
         for task in tasks {
             // An error means that the task panicked, which has already been printed.
             let _ = task.await;
@@ -248,11 +242,7 @@ impl Member {
     }
 
     fn disk(&self) -> Option<Arc<Disk>> {
-        self.0
-            .disk
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.0.disk.locked().clone()
     }
 }
 

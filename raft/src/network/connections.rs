@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
@@ -20,6 +20,7 @@ use tokio::time::timeout;
 
 use super::channel::{Channel, Connector};
 use super::dialer::CallError;
+use crate::mutex::MutexExt as _;
 use crate::pki::CertIdentity;
 use crate::platform::TcpStream;
 use crate::types::MembershipRecord;
@@ -152,7 +153,7 @@ impl Connections {
     /// Uses new credentials for all future connections.
     pub(super) fn renew(&self, tls: Arc<ClientConfig>) {
         let new = Arc::new(Connector::new(Some(self.me.clone()), tls));
-        let mut connectors = self.connectors();
+        let mut connectors = self.connectors.locked();
         let old_connector = std::mem::replace(&mut connectors.current, new);
         connectors.previous.push(Arc::downgrade(&old_connector));
     }
@@ -160,24 +161,18 @@ impl Connections {
     /// Closes idle connections that use old credentials, unless a replacement is still being
     /// opened. Returns whether none remain.
     pub(super) fn is_renewed(&self) -> bool {
-        let current_connector = self.connectors().current.clone();
-        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let current_connector = self.connectors.locked().current.clone();
+        let mut pools = self.pools.locked();
         for pool in pools.values_mut().filter(|pool| pool.connecting.is_none()) {
             pool.idle
                 .retain(|idle| idle.uses_connector(&current_connector));
         }
         drop(pools);
-        let mut connectors = self.connectors();
+        let mut connectors = self.connectors.locked();
         connectors
             .previous
             .retain(|old_connector| old_connector.strong_count() > 0);
         connectors.previous.is_empty()
-    }
-
-    fn connectors(&self) -> MutexGuard<'_, Connectors> {
-        self.connectors
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn member(&self) -> u64 {
@@ -187,14 +182,14 @@ impl Connections {
     /// Updates the peers' addresses from a membership and drops the connections to those that
     /// moved. Configured overrides still take precedence.
     pub(super) fn update_membership(&self, record: &MembershipRecord) {
-        let moved = self.addresses().update_membership(record);
+        let moved = self.addresses.locked().update_membership(record);
         moved.into_iter().for_each(|id| self.drop_connections(id));
     }
 
     /// Sets an address if none is known. openraft can call a new member before its metrics show the
     /// membership that contains it.
     pub(super) fn set_default_address(&self, id: u64, address: &str) {
-        let mut addresses = self.addresses();
+        let mut addresses = self.addresses.locked();
         let learned = addresses.from_membership.entry(id);
         learned.or_insert_with(|| address.to_owned());
     }
@@ -207,7 +202,7 @@ impl Connections {
         if id == self.me.member || known.as_deref() == Some(address) {
             return;
         }
-        let mut addresses = self.addresses();
+        let mut addresses = self.addresses.locked();
         if !first_hand && addresses.announced.contains_key(&id) {
             return;
         }
@@ -219,18 +214,12 @@ impl Connections {
 
     /// Returns the announced addresses that the membership has not superseded yet.
     pub(super) fn announced_addresses(&self) -> BTreeMap<u64, String> {
-        let addresses = self.addresses();
+        let addresses = self.addresses.locked();
         addresses.announced.clone()
     }
 
-    fn addresses(&self) -> MutexGuard<'_, Addresses> {
-        self.addresses
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn drop_connections(&self, id: u64) {
-        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pools = self.pools.locked();
         pools.retain(|(to, _), _| *to != id);
     }
 
@@ -238,8 +227,8 @@ impl Connections {
     /// while its replacement is opened in the background, because a heartbeat must not wait for a
     /// handshake.
     pub(super) fn take_idle(self: &Arc<Self>, to: u64, lane: Lane) -> Option<Connection> {
-        let current_connector = self.connectors().current.clone();
-        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let current_connector = self.connectors.locked().current.clone();
+        let mut pools = self.pools.locked();
         let idle = &mut pools.get_mut(&(to, lane))?.idle;
         idle.retain(|connection| !connection.http.is_closed());
         let idle = idle.pop()?;
@@ -255,8 +244,8 @@ impl Connections {
     /// Returns a connection to the pool. Drops it if the pool is full, or if it uses old
     /// credentials and has been replaced.
     pub(super) fn put_idle(&self, to: u64, lane: Lane, connection: Connection) {
-        let current_connector = self.connectors().current.clone();
-        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let current_connector = self.connectors.locked().current.clone();
+        let mut pools = self.pools.locked();
         let idle = &mut pools.entry((to, lane)).or_default().idle;
         let uses_old_credentials = |pooled: &Connection| !pooled.uses_connector(&current_connector);
         let is_replaced = uses_old_credentials(&connection)
@@ -289,7 +278,7 @@ impl Connections {
         lane: Lane,
         address: String,
     ) -> watch::Receiver<Attempt> {
-        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pools = self.pools.locked();
         let pool = pools.entry((to, lane)).or_default();
         if let Some(in_progress) = &pool.connecting {
             return in_progress.clone();
@@ -315,7 +304,7 @@ impl Connections {
         outcome: anyhow::Result<Connection>,
     ) -> anyhow::Result<()> {
         let current_address = self.address(to);
-        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pools = self.pools.locked();
         let pool = pools.entry((to, lane)).or_default();
         pool.connecting = None;
         let connection = outcome?;
@@ -329,12 +318,12 @@ impl Connections {
     /// Opens a connection, and checks that the peer's certificate is that of member `to`.
     async fn dial(&self, to: u64, address: &str) -> anyhow::Result<Connection> {
         timeout(CONNECT_TIMEOUT, async {
-            let connector = self.connectors().current.clone();
+            let connector = self.connectors.locked().current.clone();
             let (stream, presented) = connector.connect(address).await?;
             let expected = CertIdentity {
                 cluster: self.me.cluster.clone(),
                 member: to,
-                key: self.addresses().keys.get(&to).copied(),
+                key: self.addresses.locked().keys.get(&to).copied(),
             };
             if !presented
                 .as_ref()
@@ -364,7 +353,7 @@ impl Connections {
     }
 
     fn address(&self, to: u64) -> Option<String> {
-        self.addresses().get(to).cloned()
+        self.addresses.locked().get(to).cloned()
     }
 }
 

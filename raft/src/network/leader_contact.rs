@@ -4,12 +4,13 @@
 //! a leader failure would cause endless elections, so the timeout grows with the recent gaps
 //! between the leader's messages.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::mutex::MutexExt as _;
 use crate::types::VoteRecord;
 
 /// The election timeout is this multiple of the longest recent gap.
@@ -46,7 +47,7 @@ impl LeaderContact {
     }
 
     fn record_at(&self, leader: VoteRecord, now: Instant) {
-        let mut state = self.state();
+        let mut state = self.state.locked();
         match &mut *state {
             Some(state) if state.leader == leader => state.record_message(now),
             // Start over for a new leader. The time without a leader is not one of its gaps.
@@ -65,14 +66,15 @@ impl LeaderContact {
 
     /// Returns the time since the last message from a leader.
     pub(crate) fn age(&self) -> Option<Duration> {
-        self.state()
+        self.state
+            .locked()
             .as_ref()
             .map(|state| state.last_message_at.elapsed())
     }
 
     /// Returns the vote of the last leader that sent a message.
     pub(crate) fn leader(&self) -> Option<VoteRecord> {
-        self.state().as_ref().map(|state| state.leader)
+        self.state.locked().as_ref().map(|state| state.leader)
     }
 
     /// Called when a connection from `member` closes.
@@ -91,19 +93,15 @@ impl LeaderContact {
     /// Records that the leader's process has exited. Returns false if that was already recorded or
     /// the leader has changed.
     pub(crate) fn mark_exited(&self, leader: VoteRecord) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.locked();
         let state = state.as_mut().filter(|state| state.leader == leader);
         state.is_some_and(|state| !std::mem::replace(&mut state.exited, true))
-    }
-
-    fn state(&self) -> MutexGuard<'_, Option<ContactState>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns how long to wait after the leader's last message before allowing an election. The
     /// result is at least `lease`, except that it is zero once the leader's process has exited.
     pub(crate) fn election_timeout(&self, lease: Duration) -> Duration {
-        let state = self.state();
+        let state = self.state.locked();
         if state.as_ref().is_some_and(|state| state.exited) {
             return Duration::ZERO;
         }

@@ -6,7 +6,9 @@
 //! `allow_log_reversion` it replicates the log again and leaves the follower a voter.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
+
+use crate::mutex::MutexExt as _;
 
 #[derive(Debug, Default)]
 pub(super) struct MatchedIndexes(Mutex<BTreeMap<u64, Acknowledged>>);
@@ -20,7 +22,7 @@ struct Acknowledged {
 
 impl MatchedIndexes {
     pub(super) fn record(&self, follower: u64, term: u64, index: Option<u64>) {
-        let mut by_follower = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_follower = self.0.locked();
         let acknowledged = Acknowledged { term, index };
         let highest = by_follower.entry(follower).or_insert(acknowledged);
         *highest = acknowledged.max(*highest);
@@ -28,7 +30,7 @@ impl MatchedIndexes {
 
     /// The newest index that the follower acknowledged in `term`.
     pub(super) fn get(&self, follower: u64, term: u64) -> Option<u64> {
-        let by_follower = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let by_follower = self.0.locked();
         let acknowledged = by_follower.get(&follower)?;
         acknowledged.index.filter(|_| acknowledged.term == term)
     }

@@ -4,10 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::time::Instant;
+
+use crate::mutex::MutexExt as _;
 
 /// How long requests must fail before a peer counts as unreachable. A restarted or busy member
 /// responds within this time.
@@ -45,14 +47,14 @@ impl Reachability {
 
     /// Returns the latest error for the peer that has been unreachable the longest.
     pub(super) fn reason(&self) -> Option<String> {
-        let outages = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let outages = self.0.locked();
         let unreachable = outages.values().filter(|outage| outage.is_logged);
         let longest = unreachable.min_by_key(|outage| outage.since);
         longest.map(|outage| outage.last_error.clone())
     }
 
     fn update(&self, member: u64, failure: Option<String>) -> Option<Change> {
-        let mut outages = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut outages = self.0.locked();
         let Some(last_error) = failure else {
             return outages
                 .remove(&member)?

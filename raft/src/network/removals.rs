@@ -5,13 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
+use crate::mutex::MutexExt as _;
 use crate::types::{MembershipRecord, Raft};
 
 /// Marks a response that rejects its sender as a removed member.
@@ -34,10 +35,7 @@ pub(crate) struct Removals {
 
 impl Removals {
     pub(super) fn record_response(&self, peer: u64, says_removed: bool) {
-        let mut peers = self
-            .rejected_by
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut peers = self.rejected_by.locked();
         if says_removed {
             peers.insert(peer);
         } else {
@@ -46,10 +44,7 @@ impl Removals {
     }
 
     pub(crate) fn is_rejected(&self) -> bool {
-        let peers = self
-            .rejected_by
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let peers = self.rejected_by.locked();
         !peers.is_empty()
     }
 
@@ -73,12 +68,12 @@ impl Removals {
     }
 
     pub(super) fn record_caller(&self, member: u64, address: IpAddr) {
-        let mut callers = self.callers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut callers = self.callers.locked();
         callers.insert(member, (address, Instant::now()));
     }
 
     pub(crate) fn recent_callers(&self) -> Vec<(u64, IpAddr)> {
-        let mut callers = self.callers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut callers = self.callers.locked();
         callers.retain(|_, (_, at)| at.elapsed() < CALLER_TIMEOUT);
         callers
             .iter()

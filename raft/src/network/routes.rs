@@ -8,7 +8,7 @@
 //! that its peers store. If a peer has a higher number for this member than the local store does,
 //! the store was restored from an old copy (see `store::reports`).
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use http::{Request, Response, StatusCode};
@@ -32,6 +32,7 @@ use super::leader_contact::LeaderContact;
 use super::wire::{self, ChunkResponse, InstallResponse, ReadIndexResponse};
 use crate::encoding::{decode, encode};
 use crate::history::History;
+use crate::mutex::MutexExt as _;
 use crate::pki::keys_match;
 use crate::platform::run_blocking;
 use crate::store::{Chunk, Disk, ReceiveError, SnapshotReceiver, Store};
@@ -262,10 +263,7 @@ impl Routes {
     /// Passes this request's delay to the store, so that the append time of its entries reflects
     /// when the leader appended them.
     fn record_delay(&self, request: &wire::AppendRequest) {
-        let mut estimator = self
-            .delay_estimator
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut estimator = self.delay_estimator.locked();
         let transit_ms = estimator.estimate(request.vote, &request.sent, &self.disk.clock().now());
         // A heartbeat must not replace the delay of entries that are waiting to be appended.
         if let Some(transit_ms) = transit_ms.filter(|_| request.has_entries()) {

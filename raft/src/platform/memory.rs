@@ -9,9 +9,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use super::replayed::random_below;
+use crate::mutex::MutexExt as _;
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 type Columns = BTreeMap<&'static str, Rows>;
@@ -43,7 +44,7 @@ pub fn power_cut(dir: &Path) -> bool {
     let mut lost = false;
     DISKS.with_borrow(|disks| {
         for (_, disk) in disks.iter().filter(|(path, _)| path.starts_with(dir)) {
-            let mut disk = disk.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut disk = disk.locked();
             let mut batches = std::mem::take(&mut disk.unsynced);
             let surviving = random_below(batches.len() as u64 + 1);
             let discarded = batches.split_off(usize::try_from(surviving).unwrap_or(usize::MAX));
@@ -65,7 +66,7 @@ pub fn copy(dir: &Path) -> DiskCopy {
     DISKS.with_borrow(|disks| {
         let disks = disks.iter().filter(|(path, _)| path.starts_with(dir));
         let copied = disks.map(|(path, disk)| {
-            let disk = disk.lock().unwrap_or_else(PoisonError::into_inner);
+            let disk = disk.locked();
             (path.clone(), disk.written.clone())
         });
         DiskCopy(copied.collect())
@@ -143,10 +144,6 @@ impl DB {
         Self { disk, columns }
     }
 
-    fn disk(&self) -> MutexGuard<'_, Disk> {
-        self.disk.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn cf_handle(&self, name: &str) -> Option<&ColumnFamily> {
         self.columns.iter().find(|column| column.0 == name)
     }
@@ -156,13 +153,13 @@ impl DB {
         column: &ColumnFamily,
         key: &[u8],
     ) -> Result<Option<Vec<u8>>, Error> {
-        let disk = self.disk();
+        let disk = self.disk.locked();
         let rows = disk.written.get(column.0);
         Ok(rows.and_then(|rows| rows.get(key)).cloned())
     }
 
     pub(crate) fn write(&self, batch: WriteBatch) -> Result<(), Error> {
-        let mut disk = self.disk();
+        let mut disk = self.disk.locked();
         batch.apply(&mut disk.written);
         disk.unsynced.push(batch);
         Ok(())
@@ -173,7 +170,7 @@ impl DB {
         if !sync {
             return Ok(());
         }
-        let mut disk = self.disk();
+        let mut disk = self.disk.locked();
         for batch in std::mem::take(&mut disk.unsynced) {
             batch.apply(&mut disk.synced);
         }
@@ -187,7 +184,7 @@ impl DB {
         mode: IteratorMode<'_>,
     ) -> impl Iterator<Item = Result<Row, Error>> + use<> {
         let (from, to) = range.unwrap_or_default();
-        let disk = self.disk();
+        let disk = self.disk.locked();
         let rows = disk.written.get(column.0);
         let range = (Bound::Included(from), Bound::Excluded(to));
         let rows = rows.into_iter().flat_map(|rows| rows.range(range.clone()));
@@ -199,7 +196,7 @@ impl DB {
     }
 
     pub(crate) fn snapshot(&self) -> View {
-        View(self.disk().written.clone())
+        View(self.disk.locked().written.clone())
     }
 
     /// Does nothing, because there is no background work.

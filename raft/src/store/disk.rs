@@ -26,6 +26,7 @@ use super::wal::Wal;
 use super::{AppendTime, Identity};
 use crate::encoding::decode;
 use crate::fatal::Fatal;
+use crate::mutex::MutexExt as _;
 use crate::types::{EntryRecord, LogId, LogIdRecord, Vote, VoteRecord};
 
 /// The shared core of an open store. `store::reports` adds the methods for report numbers, the
@@ -116,20 +117,17 @@ impl Disk {
 
     /// Returns the last log ID, or the last purged one if the log is empty.
     pub(super) fn last_log_id(&self) -> Option<LogId> {
-        let bounds = *self.bounds.lock().unwrap_or_else(PoisonError::into_inner);
+        let bounds = *self.bounds.locked();
         bounds.last.or(bounds.purged)
     }
 
     /// Locks the cache of the newest log entries.
     pub(super) fn tail(&self) -> MutexGuard<'_, Tail> {
-        self.tail.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tail.locked()
     }
 
     pub(super) fn append_times(&self) -> AppendTimes {
-        self.append_times
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.append_times.locked().clone()
     }
 
     pub(crate) fn identity(&self) -> &Identity {
@@ -148,7 +146,7 @@ impl Disk {
     /// a follower it is the estimated time at which the leader appended them.
     pub(super) fn append_time(&self) -> ClockReading {
         let now = self.clock.now();
-        let vote = *self.vote.lock().unwrap_or_else(PoisonError::into_inner);
+        let vote = *self.vote.locked();
         let is_leader =
             vote.is_some_and(|vote| VoteRecord::from(vote).node == self.identity.member);
         match self.request_delay_ms.load(Ordering::Acquire) {
@@ -167,17 +165,11 @@ impl Disk {
     }
 
     pub(super) fn set_append_times(&self, times: AppendTimes) {
-        *self
-            .append_times
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = times;
+        *self.append_times.locked() = times;
     }
 
     pub(super) fn snapshot(&self) -> Option<SnapshotPointer> {
-        self.snapshot
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.snapshot.locked().clone()
     }
 
     /// Makes a newly applied index, the history and `member_id_max` visible to other tasks.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +10,7 @@ use super::database::Database;
 use super::disk::Disk;
 use super::open::Store;
 use crate::history::History;
+use crate::mutex::MutexExt as _;
 use crate::platform::rocks::WriteBatch;
 use crate::types::{LogIdRecord, VoteRecord};
 use crate::view::HistoryView;
@@ -68,30 +68,24 @@ impl Store {
 }
 
 impl Disk {
-    fn comparison(&self) -> MutexGuard<'_, Comparison> {
-        self.comparison
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn set_history(&self, history: History) {
-        self.comparison().history = history;
+        self.comparison.locked().history = history;
     }
 
     pub(crate) fn history(&self) -> History {
-        self.comparison().history.clone()
+        self.comparison.locked().history.clone()
     }
 
     pub(crate) fn history_view(&self) -> HistoryView {
-        self.comparison().view.clone()
+        self.comparison.locked().view.clone()
     }
 
     pub(crate) fn diverged_at(&self) -> Option<u64> {
-        self.comparison().view.diverged_at
+        self.comparison.locked().view.diverged_at
     }
 
     pub(crate) fn restore_notices(&self) -> RestoreNotices {
-        self.comparison().notices.clone()
+        self.comparison.locked().notices.clone()
     }
 
     /// Notes whether `peer` was restored, according to its response. `before` is the result of
@@ -103,7 +97,7 @@ impl Disk {
         is_restored: bool,
         before: &RestoreNotices,
     ) {
-        let mut comparison = self.comparison();
+        let mut comparison = self.comparison.locked();
         if is_restored {
             comparison.mark_restored(peer);
         } else if comparison.notices.get(&peer) == before.get(&peer) {
@@ -119,7 +113,7 @@ impl Disk {
         number: u64,
         is_restored: bool,
     ) -> io::Result<u64> {
-        let mut comparison = self.comparison();
+        let mut comparison = self.comparison.locked();
         let previous = self.record_peer_report(peer, number)?;
         if is_restored {
             comparison.mark_restored(peer);
@@ -131,7 +125,7 @@ impl Disk {
 
     /// Marks the store as diverged if what `peer` has applied contradicts it.
     pub(crate) fn compare_history(&self, peer: u64, history: &History) -> io::Result<()> {
-        let conflict = self.comparison().history.conflict(history);
+        let conflict = self.comparison.locked().history.conflict(history);
         conflict.map_or(Ok(()), |index| self.record_conflict(peer, index))
     }
 
@@ -142,7 +136,7 @@ impl Disk {
         entries: impl Iterator<Item = LogIdRecord>,
     ) -> io::Result<()> {
         let conflict = {
-            let comparison = self.comparison();
+            let comparison = self.comparison.locked();
             entries
                 .filter_map(|id| comparison.history.conflict_with_entry(id))
                 .min()
@@ -160,13 +154,13 @@ impl Disk {
     }
 
     fn record_conflict(&self, peer: u64, index: u64) -> io::Result<()> {
-        self.comparison().view.conflicting.insert(peer);
+        self.comparison.locked().view.conflicting.insert(peer);
         self.mark_diverged(index)
     }
 
     /// Stores the mark, which is durable after the next sync.
     pub(crate) fn mark_diverged(&self, index: u64) -> io::Result<()> {
-        let mut comparison = self.comparison();
+        let mut comparison = self.comparison.locked();
         if comparison.view.diverged_at.is_some() {
             return Ok(());
         }

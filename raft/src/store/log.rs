@@ -11,8 +11,8 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 
 use aegis_updates_fail_point::fail_point;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
@@ -25,6 +25,7 @@ use super::columns::{LOG, index_key, index_of, key};
 use super::database::Database;
 use super::disk::Disk;
 use crate::encoding::{decode, encode_into};
+use crate::mutex::MutexExt as _;
 use crate::platform::rocks::WriteBatch;
 use crate::types::{
     Entry, EntryRecord, LogId, LogIdRecord, PayloadRecord, Types, Vote, VoteRecord,
@@ -42,7 +43,7 @@ impl RaftLogStorage<Types> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
-        let bounds = self.0.bounds.lock().unwrap_or_else(PoisonError::into_inner);
+        let bounds = self.0.bounds.locked();
         Ok(LogState {
             last_purged_log_id: bounds.purged,
             last_log_id: bounds.last.or(bounds.purged),
@@ -66,7 +67,7 @@ impl RaftLogStorage<Types> for LogStore {
         self.0.wal.sync().await?;
         self.0.mark_report_synced(report_number);
         fail_point("vote.synced");
-        *self.0.vote.lock().unwrap_or_else(PoisonError::into_inner) = Some(*vote);
+        *self.0.vote.locked() = Some(*vote);
         Ok(())
     }
 
@@ -103,11 +104,7 @@ impl RaftLogStorage<Types> for LogStore {
             }
             drop(tail);
             self.0.log_bytes.fetch_add(bytes, Ordering::Relaxed);
-            self.0
-                .bounds
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .last = Some(last);
+            self.0.bounds.locked().last = Some(last);
             self.0.set_append_times(times);
         }
         // Acknowledge the entries only after they are synced.
@@ -132,7 +129,7 @@ impl RaftLogStorage<Types> for LogStore {
         self.0.database.write(batch)?;
         fail_point("log.truncate.written");
         self.0.set_append_times(times);
-        let mut bounds = self.0.bounds.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut bounds = self.0.bounds.locked();
         if bounds.last.index() > last.index() {
             bounds.last = last;
         }
@@ -153,7 +150,7 @@ impl RaftLogStorage<Types> for LogStore {
         fail_point("log.purge.before");
         self.0.database.write(batch)?;
         fail_point("log.purge.written");
-        let mut bounds = self.0.bounds.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut bounds = self.0.bounds.locked();
         bounds.purged = Some(upto);
         if bounds.last.is_none_or(|last| last.index <= upto.index) {
             bounds.last = None;
@@ -175,7 +172,7 @@ impl RaftLogReader<Types> for LogStore {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(*self.0.vote.lock().unwrap_or_else(PoisonError::into_inner))
+        Ok(*self.0.vote.locked())
     }
 }
 

@@ -25,12 +25,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{MutexGuard, PoisonError};
 
 use super::columns::{META, PEER_REPORT_PREFIX, index_of, key, peer_report_key};
 use super::database::Database;
 use super::disk::Disk;
 use crate::encoding::{decode, encode};
+use crate::mutex::MutexExt as _;
 use crate::platform::rocks::WriteBatch;
 use crate::types::LogId;
 
@@ -69,17 +69,13 @@ impl Reports {
 }
 
 impl Disk {
-    fn reports(&self) -> MutexGuard<'_, Reports> {
-        self.reports.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Writes `batch` atomically with the next report number, and returns that number. It may be
     /// sent only after a later sync has completed. The number stays the same if there are no
     /// witnesses or the store is outdated.
     pub(super) fn write_with_report(&self, mut batch: WriteBatch) -> io::Result<u64> {
         // Hold the lock during the write, so that a lower number is never written after a higher
         // one.
-        let mut reports = self.reports();
+        let mut reports = self.reports.locked();
         let advances = reports.has_witnesses && !reports.is_outdated(self.identity.member);
         let number = reports.number + u64::from(advances);
         self.database.put_meta(&mut batch, key::REPORT, &number)?;
@@ -89,34 +85,34 @@ impl Disk {
     }
 
     pub(super) fn mark_report_synced(&self, number: u64) {
-        let mut reports = self.reports();
+        let mut reports = self.reports.locked();
         reports.synced = reports.synced.max(number);
     }
 
     /// Returns the highest report number that is synced and can be sent.
     pub(crate) fn synced_report(&self) -> u64 {
-        self.reports().synced
+        self.reports.locked().synced
     }
 
     /// Sets whether any peer stores this member's reports.
     pub(crate) fn set_has_witnesses(&self, has_witnesses: bool) {
-        self.reports().has_witnesses = has_witnesses;
+        self.reports.locked().has_witnesses = has_witnesses;
     }
 
     /// Returns a synced report number that covers everything acknowledged so far. Increments the
     /// number if the log has changed.
     pub(crate) async fn next_report(&self) -> io::Result<u64> {
         let last = self.last_log_id();
-        if self.reports().last_reported != last {
+        if self.reports.locked().last_reported != last {
             self.write_with_report(WriteBatch::default())?;
-            self.reports().last_reported = last;
+            self.reports.locked().last_reported = last;
         }
         self.current_report().await
     }
 
     /// Returns the current report number after making sure that it is synced.
     pub(crate) async fn current_report(&self) -> io::Result<u64> {
-        let number = self.reports().number;
+        let number = self.reports.locked().number;
         if self.synced_report() < number {
             self.wal.sync().await?;
             self.mark_report_synced(number);
@@ -126,13 +122,13 @@ impl Disk {
 
     /// Returns whether the log has changed since the last report.
     pub(crate) fn has_unreported_entries(&self) -> bool {
-        self.reports().last_reported != self.last_log_id()
+        self.reports.locked().last_reported != self.last_log_id()
     }
 
     /// Stores a report number from `member` and returns the previous highest one. The write is
     /// durable after the next sync.
     pub(crate) fn record_peer_report(&self, member: u64, number: u64) -> io::Result<u64> {
-        let mut reports = self.reports();
+        let mut reports = self.reports.locked();
         let previous = reports.peer_numbers.get(&member).copied().unwrap_or(0);
         if number > previous {
             let mut batch = WriteBatch::default();
@@ -151,7 +147,8 @@ impl Disk {
 
     /// Returns the highest report number received from `member`.
     pub(crate) fn peer_report(&self, member: u64) -> u64 {
-        self.reports()
+        self.reports
+            .locked()
             .peer_numbers
             .get(&member)
             .copied()
@@ -163,10 +160,10 @@ impl Disk {
     /// restart.
     pub(crate) fn check_outdated(&self, number: u64) -> io::Result<bool> {
         let own_id = self.identity.member;
-        if number > self.reports().number {
+        if number > self.reports.locked().number {
             self.record_peer_report(own_id, number)?;
         }
-        Ok(self.reports().is_outdated(own_id))
+        Ok(self.reports.locked().is_outdated(own_id))
     }
 }
 

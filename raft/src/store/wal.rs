@@ -2,11 +2,12 @@
 //! writers. Callers write their data first and then request a sync.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use aegis_updates_fail_point::fail_point;
 
 use super::database::Database;
+use crate::mutex::MutexExt as _;
 use crate::platform::{Sender, Worker, worker};
 
 /// A callback that receives the result of the sync that covers a write.
@@ -40,11 +41,7 @@ impl Wal {
     /// Calls `done` after a sync that starts after this call. The caller must already have written
     /// its data.
     pub(super) fn sync_then(&self, done: SyncCallback) {
-        let sender = self
-            .queue
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let sender = self.queue.locked().clone();
         let unsent_callback = match sender {
             Some(sender) => sender.send(Some(done)).err().and_then(|unsent| unsent.0),
             None => Some(done),
@@ -57,7 +54,7 @@ impl Wal {
     /// Requests a flush to the WAL file without an fsync, so that earlier writes survive a process
     /// crash.
     pub(super) fn flush_soon(&self) {
-        let sender = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        let sender = self.queue.locked();
         if let Some(sender) = &*sender {
             // This fails only if the store has been closed.
             let _ = sender.send(None);
@@ -78,15 +75,8 @@ impl Wal {
 
     /// Lets the thread finish its queue, then joins it.
     pub(super) fn close(&self) {
-        self.queue
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
-        let worker = self
-            .worker
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        self.queue.locked().take();
+        let worker = self.worker.locked().take();
         // There is no result to check, because a failed sync is already handled as a fatal error.
         if let Some(worker) = worker {
             worker.join();

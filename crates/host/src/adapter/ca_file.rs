@@ -4,7 +4,7 @@
 //! database's restart, and the helper or a restarted daemon must still reach the database then.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use aegis_updates_http_client::{
     TlsTrust, TrustSource, TrustedCertificates, is_invalid_certificate, root_cause,
@@ -13,6 +13,7 @@ use aegis_updates_http_client::{
 use super::reloaded::Reloaded;
 use super::{Error, request};
 use crate::storage::files::{self, run_blocking};
+use crate::system::mutex::MutexExt as _;
 
 #[derive(Debug, Clone)]
 pub(super) struct CaFile {
@@ -58,7 +59,7 @@ impl CaFile {
         let Some(copy) = self.copy.clone() else {
             return Ok(());
         };
-        let pem = self.pem().working().clone().into_bytes();
+        let pem = self.pem.locked().working().clone().into_bytes();
         run_blocking(move || match files::read_if_present(&copy)? {
             Some(stored) if stored == pem => Ok(()),
             _ => files::write_durably(&copy, &pem, 0o600),
@@ -79,20 +80,16 @@ impl CaFile {
             )
         })
     }
-
-    fn pem(&self) -> MutexGuard<'_, Reloaded<String>> {
-        self.pem.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl TrustSource for Source {
     fn candidates(&self) -> Vec<String> {
-        self.0.pem().candidates()
+        self.0.pem.locked().candidates()
     }
 
     fn confirm(&self, pem: String) {
         if self.1 == Server::Local {
-            self.0.pem().confirm(pem);
+            self.0.pem.locked().confirm(pem);
         }
     }
 }

@@ -3,7 +3,7 @@
 //! contents.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::NodeName;
@@ -13,6 +13,7 @@ use aegis_updates_fail_point::fail_point;
 use crate::storage::files;
 use crate::storage::mirrored::MirroredFile;
 use crate::supervisor;
+use crate::system::mutex::MutexExt as _;
 
 /// Reads and writes the ledger. Also keeps the allowlist, the binaries that the built-in process
 /// supervisor may start, in step with it.
@@ -53,7 +54,7 @@ impl LedgerFile {
 
     /// Returns the path of another file in the ledger's directory.
     pub(crate) fn sibling(&self, name: &str) -> PathBuf {
-        let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let file = self.file.locked();
         file.path().with_file_name(name)
     }
 
@@ -63,7 +64,7 @@ impl LedgerFile {
     /// a counter that increases with each instruction from the leader. The host could then act on
     /// an outdated instruction.
     pub fn load(&self, node: &NodeName) -> Result<Ledger, Error> {
-        let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let file = self.file.locked();
         let Some(ledger) = file.read::<Ledger>().map_err(Error::Io)? else {
             return Ok(Ledger::new(node.clone()));
         };
@@ -83,7 +84,7 @@ impl LedgerFile {
     /// the ledger records that it may have been stopped.
     pub fn save(&self, ledger: &Ledger) -> Result<(), files::Error> {
         let startable = ledger.startable_binaries();
-        let mut allowed = self.allowed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut allowed = self.allowed.locked();
         // Until some binary has run healthily, there is no allowlist and any installed binary may
         // run.
         if !startable.is_empty() && *allowed != startable {
@@ -93,7 +94,7 @@ impl LedgerFile {
             *allowed = startable;
         }
         drop(allowed);
-        let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut file = self.file.locked();
         fail_point("ledger.save.before");
         file.write(ledger)?;
         fail_point("ledger.save.after");

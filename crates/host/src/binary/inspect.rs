@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
@@ -16,6 +16,7 @@ use super::error::staging_error;
 use super::fetch::download::download_unnamed;
 use super::{ArchiveFault, Client, Error, Limits, download_binary, free_space};
 use crate::storage::files::run_blocking;
+use crate::system::mutex::MutexExt as _;
 
 /// How long to wait for a file's first bytes. After that, its name has to identify the format.
 const SIGNATURE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -62,7 +63,7 @@ impl Inspector {
     }
 
     pub fn finding(&self, file: &Digest) -> Option<Finding> {
-        let findings = self.findings.lock().unwrap_or_else(PoisonError::into_inner);
+        let findings = self.findings.locked();
         findings
             .iter()
             .find(|(digest, _)| digest == file)
@@ -70,7 +71,7 @@ impl Inspector {
     }
 
     fn record(&self, file: Digest, finding: Option<Finding>) {
-        let mut findings = self.findings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut findings = self.findings.locked();
         findings.retain(|(digest, _)| *digest != file);
         if let Some(finding) = finding {
             findings.push_front((file, finding));

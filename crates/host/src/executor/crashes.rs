@@ -1,12 +1,13 @@
 //! Notices when the database exits unexpectedly, and keeps the cause for the failure reports and
 //! health samples that follow.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
 use crate::process::{ProcessIdentity, ProcessManager};
+use crate::system::mutex::MutexExt as _;
 
 /// Reading the log delays a probe, so it is limited in time and in frequency.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,7 +30,7 @@ struct Tracked {
 
 impl CrashTracker {
     pub(crate) fn begin_restart(&self) {
-        *self.lock() = Tracked {
+        *self.0.locked() = Tracked {
             is_restarting: true,
             ..Tracked::default()
         };
@@ -37,7 +38,7 @@ impl CrashTracker {
 
     /// `started` is `None` if the start failed.
     pub(crate) fn end_restart(&self, started: Option<ProcessIdentity>) {
-        *self.lock() = Tracked {
+        *self.0.locked() = Tracked {
             expected: started,
             ..Tracked::default()
         };
@@ -50,7 +51,7 @@ impl CrashTracker {
         running: Option<ProcessIdentity>,
     ) -> Option<String> {
         let needs_read = {
-            let mut tracked = self.lock();
+            let mut tracked = self.0.locked();
             let previous = std::mem::replace(&mut tracked.expected, running);
             let has_exited =
                 running.is_none() || previous.is_some_and(|previous| Some(previous) != running);
@@ -65,13 +66,9 @@ impl CrashTracker {
                 .await
                 .ok()
                 .flatten();
-            self.lock().cause = Some((Instant::now(), cause));
+            self.0.locked().cause = Some((Instant::now(), cause));
         }
-        let (read_at, cause) = self.lock().cause.clone()?;
+        let (read_at, cause) = self.0.locked().cause.clone()?;
         cause.filter(|_| read_at.elapsed() < CAUSE_LIFETIME)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Tracked> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -2,7 +2,7 @@
 //! a rolling update (staging), or in advance (a prefetch) if the cluster will install a release
 //! automatically in its next maintenance window.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_core::base::duration::Millis;
@@ -19,6 +19,7 @@ use crate::binary::fetch::peer_fetch::{FetchTarget, fetch};
 use crate::binary::{Client, Limits};
 use crate::cluster_link::ClusterLink;
 use crate::system::background;
+use crate::system::mutex::MutexExt as _;
 use crate::trust::SignedRelease;
 
 /// The timeout for connecting to a download server. It distinguishes an unreachable server from a
@@ -52,7 +53,7 @@ impl Executor {
         let Some(release) = self.link.upcoming_release() else {
             return;
         };
-        let mut prefetch = self.prefetch.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut prefetch = self.prefetch.locked();
         let must_wait = |(started, task): &(Instant, AbortHandle)| {
             !task.is_finished() || started.elapsed() < PREFETCH_INTERVAL
         };
@@ -74,7 +75,7 @@ impl Executor {
 
     /// Cancels the prefetch, because a plan is about to stage a release.
     pub(super) fn cancel_prefetch(&self) {
-        let mut prefetch = self.prefetch.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut prefetch = self.prefetch.locked();
         if let Some((_, task)) = prefetch.take() {
             task.abort();
         }

@@ -7,7 +7,7 @@
 //! Hook names follow the same rules as node names, so they use the type `NodeName`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aegis_updates_core::base::duration::Millis;
@@ -24,6 +24,7 @@ use crate::process::ProcessIdentity;
 use crate::process::lock::ExecutorLock;
 use crate::process::subprocess;
 use crate::storage::files::run_blocking;
+use crate::system::mutex::MutexExt as _;
 
 /// The timeout for the `after_undrain` hook.
 const UNDRAIN_HOOK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -134,10 +135,11 @@ impl HookRunner {
     /// Returns a problem to report to the operator: a failing check during the soak, or a failed
     /// `after_undrain` hook.
     pub fn problem(&self, step: Option<Step>) -> Option<String> {
-        let check_failure = || lock_unpoisoned(&self.check_failure).clone();
+        let check_failure = || self.check_failure.locked().clone();
         let check_failure = (step == Some(Step::Soaking)).then(check_failure).flatten();
         check_failure.or_else(|| {
-            lock_unpoisoned(&self.undrain_failure)
+            self.undrain_failure
+                .locked()
                 .as_ref()
                 .map(|(_, why)| why.clone())
         })
@@ -147,8 +149,8 @@ impl HookRunner {
     /// the plan's `after` hooks.
     pub(crate) async fn on_drained(&self, time_limit: Millis) -> Result<(), Failure> {
         let _guard = self.hook_lock.lock().await;
-        *lock_unpoisoned(&self.undrain_failure) = None;
-        *lock_unpoisoned(&self.after_hooks_done) = false;
+        *self.undrain_failure.locked() = None;
+        *self.after_hooks_done.locked() = false;
         let time_limit = time_limit.as_duration().min(HOOK_TIMEOUT);
         let result = self.run_hook(|hooks| hooks.after_drain, time_limit).await;
         result.map_err(|why| {
@@ -204,7 +206,7 @@ impl HookRunner {
     /// Checks that the plan's named hooks are defined, before the node is changed. Also resets the
     /// `after` hooks for the new update.
     pub(crate) async fn require_named(&self, names: &[NodeName]) -> Result<(), Failure> {
-        *lock_unpoisoned(&self.after_hooks_done) = false;
+        *self.after_hooks_done.locked() = false;
         self.resolve_named(names).await.map(drop)
     }
 
@@ -266,26 +268,23 @@ impl HookRunner {
         if let Some(why) = &why {
             tracing::warn!(why, "failed to announce that this node is back in rotation");
         }
-        *lock_unpoisoned(&self.undrain_failure) = why.map(|why| (Instant::now(), why));
+        *self.undrain_failure.locked() = why.map(|why| (Instant::now(), why));
     }
 
     /// Retries a failed `after_undrain` hook in the background, if a retry is due.
     pub(crate) fn retry_undrain_hook(self: &Arc<Self>) {
         let is_due = |failure: &(Instant, String)| failure.0.elapsed() >= UNDRAIN_RETRY_INTERVAL;
-        if lock_unpoisoned(&self.undrain_failure)
-            .as_ref()
-            .is_some_and(is_due)
-        {
+        if self.undrain_failure.locked().as_ref().is_some_and(is_due) {
             let runner = Arc::clone(self);
             tokio::spawn(async move {
                 let _guard = runner.hook_lock.lock().await;
                 // The node may have been drained again while this task waited for the lock.
-                if lock_unpoisoned(&runner.undrain_failure).is_some() {
+                if runner.undrain_failure.locked().is_some() {
                     runner.run_after_undrain().await;
                 }
             });
             // Reset the timer so that no second retry is spawned in the meantime.
-            if let Some((at, _)) = lock_unpoisoned(&self.undrain_failure).as_mut() {
+            if let Some((at, _)) = self.undrain_failure.locked().as_mut() {
                 *at = Instant::now();
             }
         }
@@ -294,7 +293,7 @@ impl HookRunner {
     /// Runs the configured checks and returns the first failure. A failed `after_undrain` hook
     /// counts as a transient failure.
     async fn run_checks(&self, time_limit: Millis) -> Result<(), (FailureKind, String)> {
-        if let Some((_, why)) = lock_unpoisoned(&self.undrain_failure).clone() {
+        if let Some((_, why)) = self.undrain_failure.locked().clone() {
             return Err((FailureKind::Transient, why));
         }
         let (checks, _) = self
@@ -318,10 +317,6 @@ impl HookRunner {
     }
 }
 
-fn lock_unpoisoned<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Executor {
     /// Runs the plan's `after` hooks once, and then this host's checks of the new release.
     pub(super) async fn check(
@@ -329,12 +324,12 @@ impl Executor {
         hooks: &[NodeName],
         time_limit: Millis,
     ) -> Result<EffectOutput, Failure> {
-        if !*lock_unpoisoned(&self.hook_runner.after_hooks_done) {
+        if !*self.hook_runner.after_hooks_done.locked() {
             self.hook_runner.run_named(hooks, HookPhase::After).await?;
-            *lock_unpoisoned(&self.hook_runner.after_hooks_done) = true;
+            *self.hook_runner.after_hooks_done.locked() = true;
         }
         let result = self.hook_runner.run_checks(time_limit).await;
-        *lock_unpoisoned(&self.hook_runner.check_failure) =
+        *self.hook_runner.check_failure.locked() =
             result.as_ref().err().map(|(_, why)| why.clone());
         result
             .map(|()| EffectOutput::Nothing)
@@ -368,7 +363,7 @@ mod tests {
         let loader = move || Ok((Checks::default(), hooks.clone()));
         let runner = HookRunner::new("n1".to_owned(), Arc::new(loader));
         let long_ago = Instant::now() - UNDRAIN_RETRY_INTERVAL;
-        *lock_unpoisoned(&runner.undrain_failure) = Some((long_ago, "it failed".to_owned()));
+        *runner.undrain_failure.locked() = Some((long_ago, "it failed".to_owned()));
         runner.retry_undrain_hook();
         // On this single-threaded runtime, the retry task cannot start until this task yields, so
         // the drain gets the lock first.

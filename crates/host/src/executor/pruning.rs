@@ -3,7 +3,6 @@
 //! this node.
 
 use std::num::NonZeroUsize;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
@@ -16,6 +15,7 @@ use crate::binary::archive::release_dirs;
 use crate::binary::prune::prune;
 use crate::binary::{Error, discard, find_any_prepared};
 use crate::storage::files;
+use crate::system::mutex::MutexExt as _;
 
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 /// How many unreferenced downloads to keep. Enough for the binary that a pending plan has staged,
@@ -28,10 +28,7 @@ const BACKUPS_KEPT: usize = 4;
 impl Executor {
     /// Records the binaries that the ledger references, to protect them from pruning.
     pub(super) fn record_needed(&self, ledger: &Ledger) {
-        *self
-            .needed_binaries
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = ledger.needed_binaries();
+        *self.needed_binaries.locked() = ledger.needed_binaries();
     }
 
     /// Returns the digests of the signed releases that can be installed next. They are kept because
@@ -56,22 +53,13 @@ impl Executor {
             *last = if due { Some(Instant::now()) } else { *last };
             due
         };
-        if !is_due(
-            &mut self
-                .last_pruned
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner),
-        ) {
+        if !is_due(&mut self.last_pruned.locked()) {
             return;
         }
         let Ok(mut prepared_guard) = self.prepared_binary.try_lock() else {
             return;
         };
-        let needed = self
-            .needed_binaries
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let needed = self.needed_binaries.locked().clone();
         if prepared_guard.is_none() {
             // A previous daemon process may have left a prepared binary.
             *prepared_guard = find_any_prepared(&self.paths.install).await.unwrap_or(None);

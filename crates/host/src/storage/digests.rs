@@ -8,7 +8,7 @@ use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
@@ -18,6 +18,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::storage::files::io_context;
 use crate::storage::{files, guarded};
+use crate::system::mutex::MutexExt as _;
 
 /// The read buffer size. Large enough that the cost of system calls is negligible compared to
 /// hashing.
@@ -139,7 +140,7 @@ impl DigestCache {
     pub fn hash_file(&self, file: &File) -> io::Result<Digest> {
         let identity = FileIdentity::from_metadata(&file.metadata()?);
         let entry = self.entry(identity);
-        let mut cached = entry.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = entry.locked();
         if let Some(digest) = *cached {
             return Ok(digest);
         }
@@ -151,7 +152,7 @@ impl DigestCache {
     }
 
     fn entry(&self, identity: FileIdentity) -> Arc<Mutex<Option<Digest>>> {
-        let mut cache = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.entries.locked();
         if cache.len() >= CACHE_CAPACITY && !cache.contains_key(&identity) {
             cache.clear();
         }

@@ -7,8 +7,8 @@
 use std::ffi::OsString;
 use std::io;
 use std::process::Stdio;
+use std::sync::Mutex as Memory;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex as Memory, PoisonError};
 use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
@@ -26,6 +26,7 @@ use crate::process::{
 use crate::storage::digests::KnownDigest;
 use crate::storage::files;
 use crate::storage::files::io_context;
+use crate::system::mutex::MutexExt as _;
 
 /// The timeout for a request. A start may have to hash the binary, which takes far less on any disk
 /// that is fit for a database.
@@ -99,10 +100,7 @@ impl ProcessManager for BuiltinManager {
     }
 
     fn set_installed_digest(&self, installed: Option<KnownDigest>) {
-        *self
-            .installed_digest
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = installed;
+        *self.installed_digest.locked() = installed;
     }
 
     fn start(
@@ -260,10 +258,7 @@ impl BuiltinManager {
     }
 
     fn start_request(&self, expected: Digest, launch_config: LaunchConfig) -> Request {
-        let installed = self
-            .installed_digest
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let installed = self.installed_digest.locked();
         Request::Start {
             expected,
             launch_config,

@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::plans::spec::Binary;
@@ -40,6 +40,7 @@ pub use self::verify::{SignedRelease, VerifiedRepository};
 use crate::binary::FetchConfig;
 use crate::storage::files as disk;
 use crate::storage::files::{io_context, read_if_present, run_blocking, write_durably};
+use crate::system::mutex::MutexExt as _;
 
 /// The trusted root: the newest one that this host has reached from its first.
 const ROOT: &str = "root.json";
@@ -86,9 +87,7 @@ impl Keyring {
         let (path, offered) = (self.directory.join(ROOT), repository.cloned());
         let expected = self.directory.join(EXPECTED_ROOT);
         let root = run_blocking(move || {
-            let _guard = ROOT_WRITE_LOCK
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let _guard = ROOT_WRITE_LOCK.locked();
             if let Some(pinned) = read_if_present(&path).map_err(Error::Io)? {
                 return Ok(Some(pinned));
             }
@@ -253,9 +252,7 @@ impl Keyring {
         }
         let (path, newer) = (self.directory.join(ROOT), newer.clone());
         let stored = run_blocking(move || {
-            let _guard = ROOT_WRITE_LOCK
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let _guard = ROOT_WRITE_LOCK.locked();
             write_durably(&path, newer.as_bytes(), 0o600)
         });
         stored.await.map_err(Error::Io)

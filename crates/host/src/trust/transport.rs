@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::error::Error as StdError;
 use std::fmt;
 use std::future::ready;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::stream::once;
@@ -14,6 +14,7 @@ use url::Url;
 
 use crate::binary::fetch::source::read_to_vec;
 use crate::binary::{Client, Error, Limits};
+use crate::system::mutex::MutexExt as _;
 
 /// The timeouts are short because a client is waiting for the response. `tough` also applies its
 /// own size limit to each file.
@@ -52,7 +53,7 @@ impl MetadataSource {
             Self::Fetched {
                 downloaded: cache, ..
             } => {
-                let cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
+                let cache = cache.locked();
                 cache.clone()
             }
         }
@@ -85,7 +86,7 @@ impl MetadataSource {
                     })?;
                 let text =
                     String::from_utf8(bytes).map_err(|error| transport_error(error.into()))?;
-                let mut cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut cache = cache.locked();
                 cache.insert(name.to_owned(), text.clone());
                 Ok(text)
             }

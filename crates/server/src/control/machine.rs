@@ -20,6 +20,7 @@ use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::{Reply, State};
 use aegis_updates_core::state_machine::submission::{Position, Submission};
 use aegis_updates_core::state_machine::{apply, managed_state, persistence, snapshots};
+use aegis_updates_host::system::mutex::MutexExt as _;
 use aegis_updates_raft::application::{
     Application, Applied, Column, EntryContext, EntryKind, RestoreError, Row, StoredRow,
 };
@@ -117,7 +118,7 @@ impl PublishedState {
     }
 
     pub fn fenced(&self) -> Option<FencedState> {
-        let fenced = self.fenced.lock().unwrap_or_else(PoisonError::into_inner);
+        let fenced = self.fenced.locked();
         fenced.clone()
     }
 
@@ -128,20 +129,19 @@ impl PublishedState {
     /// Returns the journal records after `after`, oldest first, or `None` if some are no longer in
     /// memory.
     pub fn recent(&self, after: JournalCursor, limit: usize) -> Option<Vec<Arc<Record>>> {
-        let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let recent = self.recent.locked();
         recent.after(after, limit)
     }
 
     fn buffer_records(&self, records: Vec<Record>) {
-        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.recent.locked();
         recent.add(records);
     }
 
     /// Replaces the whole state, empties the journal buffer and wakes the watchers.
     fn replace(&self, state: State) {
         let index = state.head.applied;
-        *self.recent.lock().unwrap_or_else(PoisonError::into_inner) =
-            JournalBuffer::after_entry(state.head.journal.last_index);
+        *self.recent.locked() = JournalBuffer::after_entry(state.head.journal.last_index);
         *self.state.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(state);
         self.set_last_applied(index);
         self.wake();
@@ -187,11 +187,7 @@ impl StateMachine {
     fn capture_snapshot(&self, state: &State, index: u64) {
         if let Some(id) = snapshots::fenced_at(state, index) {
             let fenced = Some((id, Arc::new(state.clone())));
-            *self
-                .published
-                .fenced
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner) = fenced;
+            *self.published.fenced.locked() = fenced;
             match managed_state::digest(state) {
                 Ok(digest) => drop(
                     self.published

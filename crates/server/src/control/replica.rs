@@ -8,7 +8,7 @@
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aegis_updates_api::member::Order;
@@ -24,6 +24,7 @@ use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::snapshots::{configured_approvals, voter_names};
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_core::state_machine::submission::{Submission, run_ms};
+use aegis_updates_host::system::mutex::MutexExt as _;
 use aegis_updates_raft::application::Payload;
 use aegis_updates_raft::member::Member;
 use aegis_updates_raft::store::HostClock;
@@ -321,11 +322,7 @@ impl Replica {
     fn stamp(&self, write: WriteRequest) -> Submission {
         let now = Instant::now();
         let applied_at = self.0.published.last_applied().applied_at;
-        let mut last_stamp = self
-            .0
-            .last_stamped_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut last_stamp = self.0.last_stamped_at.locked();
         let elapsed = now.saturating_duration_since(applied_at.max(*last_stamp));
         *last_stamp = now;
         let elapsed_ms = millis(elapsed);
@@ -422,21 +419,13 @@ impl Replica {
 
     /// Records that the leader confirmed a quorum at `at`.
     pub fn record_contact(&self, at: Instant) {
-        let mut contact = self
-            .0
-            .last_quorum_contact
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut contact = self.0.last_quorum_contact.locked();
         *contact = Some(contact.map_or(at, |previous| previous.max(at)));
     }
 
     /// How long ago this member last knew that the cluster could commit.
     pub fn commit_age(&self) -> Duration {
-        let contact = *self
-            .0
-            .last_quorum_contact
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let contact = *self.0.last_quorum_contact.locked();
         let applied_at = self.0.published.last_applied().applied_at;
         let last_confirmed_at = contact.map_or(applied_at, |contact| contact.max(applied_at));
         let contact_age = last_confirmed_at.elapsed();

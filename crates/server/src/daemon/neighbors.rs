@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use aegis_updates_host::shared_binary::{Neighbor, Neighbors};
 use aegis_updates_host::storage::files;
+use aegis_updates_host::system::mutex::MutexExt as _;
 
 use super::host;
 use super::identity::Identity;
@@ -21,7 +22,7 @@ pub(super) fn of(config: &Config, config_path: &Path) -> Neighbors {
     let (own, directory) = (config.clone(), files::parent(config_path).to_owned());
     let loaded = Mutex::new(Loaded::new());
     Arc::new(move || {
-        let mut loaded = loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = loaded.locked();
         reload(&mut loaded, &directory);
         let configs = loaded.values().map(|(_, config)| config).chain([&own]);
         let sharing = configs.filter(|it| it.database.shared_path == own.database.shared_path);

@@ -5,9 +5,10 @@
 //! computed.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use aegis_updates_host::system::mutex::MutexExt as _;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::http::{Method, Response, header};
 use tokio::sync::OnceCell;
@@ -32,7 +33,7 @@ pub(crate) struct ResponseCache(Mutex<BTreeMap<String, CacheEntry>>);
 impl ResponseCache {
     /// Evicts expired entries and returns the entry for `key`.
     fn entry(&self, key: String) -> CacheEntry {
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.locked();
         entries.retain(|_, entry| match entry.get() {
             Some((computed_at, _)) => computed_at.elapsed() < CACHE_TTL,
             // Keep an unfinished entry while a request is waiting for it.

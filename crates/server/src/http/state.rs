@@ -1,11 +1,12 @@
 //! The state and limits that all HTTP handlers share.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::cache::local::Cache;
+use aegis_updates_host::system::mutex::MutexExt as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -87,10 +88,7 @@ impl ApiState {
     /// Counts a new event stream against the member's and the principal's limits. Returns `None`
     /// if either is reached.
     pub fn acquire_watcher(&self, principal: &Principal) -> Option<[OwnedSemaphorePermit; 2]> {
-        let mut shares = self
-            .watchers_by_principal
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut shares = self.watchers_by_principal.locked();
         shares.retain(|_, share| share.available_permits() < WATCHERS_PER_PRINCIPAL_MAX);
         let share = shares
             .entry(principal.clone())
@@ -104,7 +102,7 @@ impl ApiState {
     pub fn check_rate_limit(&self, caller: Option<&Principal>) -> Result<(), Problem> {
         let bucket = caller.map_or_else(|| "nobody".to_owned(), Principal::to_string);
         let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let mut limiter = self.limiter.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut limiter = self.limiter.locked();
         limiter.take(&bucket, now_ms).map_err(|wait_ms| {
             Kind::RateLimited
                 .problem("rate limit exceeded for this caller")

@@ -5,8 +5,8 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 
 use aegis_updates_fail_point::fail_point;
 use openraft::storage::RaftSnapshotBuilder;
@@ -19,6 +19,7 @@ use super::format::Writer;
 use super::{SnapshotFile, SnapshotPointer, file_name, remove_older};
 use crate::durable::sync_directory;
 use crate::encoding::decode;
+use crate::mutex::MutexExt as _;
 use crate::platform::rocks::{IteratorMode, WriteBatch};
 use crate::platform::{run_blocking, spawn_background};
 use crate::types::{Snapshot, Types};
@@ -89,7 +90,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
 /// Makes `pointer` the current snapshot, unless a newer one was installed in the meantime. The
 /// pointer is synced before the old file is removed and before openraft purges the log.
 fn make_current(disk: &Disk, pointer: SnapshotPointer) -> io::Result<SnapshotPointer> {
-    let mut current = disk.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut current = disk.snapshot.locked();
     if let Some(newer) = current.as_ref()
         && newer.snapshot_meta.last_log_id.map(|log_id| log_id.index)
             > pointer.snapshot_meta.last_log_id.map(|log_id| log_id.index)

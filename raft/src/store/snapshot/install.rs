@@ -5,7 +5,6 @@
 //! cleared with the last, so that an installation interrupted by a crash is redone when the store
 //! is next opened.
 
-use std::sync::PoisonError;
 use std::{fs, io, iter};
 
 use aegis_updates_fail_point::fail_point;
@@ -17,6 +16,7 @@ use super::format::Reader;
 use super::{SnapshotFile, SnapshotPointer, file_name, remove_older, verify};
 use crate::application::{RestoreError, StoredRow};
 use crate::durable::sync_directory;
+use crate::mutex::MutexExt as _;
 use crate::platform::rocks::WriteBatch;
 
 /// The approximate size of each write batch, which keeps memory use low.
@@ -46,7 +46,7 @@ pub(in crate::store) fn state_rows(
 pub(in crate::store) fn install(disk: &Disk, snapshot: &SnapshotFile) -> io::Result<AppliedRow> {
     // Hold the lock throughout, so that a concurrent build does not delete this file when it
     // finishes.
-    let mut current = disk.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut current = disk.snapshot.locked();
     // Move the received file to its final name.
     let meta = Reader::open(&snapshot.path)?.applied.meta;
     let pointer = SnapshotPointer {
@@ -91,7 +91,7 @@ pub(in crate::store) fn resume(disk: &Disk) -> io::Result<()> {
         )));
     }
     replace(disk, &pointer)?;
-    *disk.snapshot.lock().unwrap_or_else(PoisonError::into_inner) = Some(pointer);
+    *disk.snapshot.locked() = Some(pointer);
     Ok(())
 }
 

@@ -29,6 +29,7 @@ pub(super) use self::build::Builder;
 pub(super) use self::install::{install, resume, state_rows};
 pub(crate) use self::receive::{Chunk, ReceiveError, SnapshotReceiver};
 use super::disk::Disk;
+use crate::mutex::MutexExt as _;
 use crate::types::{SnapshotMeta, SnapshotMetaRecord};
 
 /// Describes the current snapshot file. It is stored in the `meta` column.
@@ -85,10 +86,7 @@ pub(super) fn clean_up(disk: &Disk) -> io::Result<()> {
             .delete_meta(&mut batch, super::columns::key::SNAPSHOT)?;
         disk.database.write(batch)?;
         disk.database.sync()?;
-        *disk
-            .snapshot
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner) = None;
+        *disk.snapshot.locked() = None;
         current = None;
     }
     remove_all_but(

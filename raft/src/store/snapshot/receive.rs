@@ -6,7 +6,7 @@ use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use aegis_updates_fail_point::fail_point;
 use serde::{Deserialize, Serialize};
@@ -15,6 +15,7 @@ use sha2::{Digest, Sha256};
 use super::SnapshotFile;
 use super::format::is_readable;
 use crate::durable::sync_file;
+use crate::mutex::MutexExt as _;
 use crate::store::disk::Disk;
 
 /// A part of the snapshot whose checksum is `sha256`.
@@ -63,7 +64,7 @@ impl SnapshotReceiver {
     /// Appends `chunk` if it starts at the current offset, and returns the number of bytes received
     /// so far. The sender uses an empty chunk to find out where to resume.
     pub(crate) fn write_chunk(&self, chunk: &Chunk) -> io::Result<u64> {
-        let mut current = self.transfer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.transfer.locked();
         let existing = current
             .take()
             .filter(|transfer| transfer.sha256 == chunk.sha256);
@@ -89,7 +90,7 @@ impl SnapshotReceiver {
         sha256: [u8; 32],
         bytes: u64,
     ) -> Result<SnapshotFile, ReceiveError> {
-        let mut current = self.transfer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.transfer.locked();
         let complete =
             current.take_if(|transfer| transfer.sha256 == sha256 && transfer.received == bytes);
         let transfer = complete.ok_or(ReceiveError::Incomplete)?;

@@ -2,7 +2,7 @@
 //! installation, and for pruning the journal. Stored names call a snapshot an "image".
 
 use std::fs;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use futures_util::stream;
 use openraft::RaftSnapshotBuilder;
@@ -14,6 +14,7 @@ use crate::application::{
     Application, Applied, Column, EntryContext, Payload, RestoreError, Row, StoredRow,
 };
 use crate::fatal::Fatal;
+use crate::mutex::MutexExt as _;
 use crate::platform::rocks::WriteBatch;
 use crate::store::columns::{AFTER_ALL, JOURNAL, STATE, key};
 use crate::store::state::AppliedRow;
@@ -332,13 +333,7 @@ async fn older_build_does_not_replace_an_installed_snapshot() {
     let file = copy_to_receiver(&sent, &receiver);
     receiver.state.install_snapshot(&meta, file).await.unwrap();
     assert_eq!(builder.build_snapshot().await.unwrap().meta, meta);
-    let current = receiver
-        .store
-        .disk
-        .snapshot
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .clone();
+    let current = receiver.store.disk.snapshot.locked().clone();
     assert_eq!(current.unwrap().sha256, sent.sha256);
 }
 

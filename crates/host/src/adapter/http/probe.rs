@@ -1,6 +1,5 @@
 //! The periodic probe of this host's database, and what it remembers between runs.
 
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aegis_updates_core::fleet::group::{Group, GroupMember};
@@ -12,6 +11,7 @@ use super::access::NamedFiles;
 use super::responses::Responses;
 use super::{Endpoint, Http};
 use crate::adapter::{HealthSample, Peer, Probe};
+use crate::system::mutex::MutexExt as _;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long the members and alarms are cached.
@@ -69,7 +69,7 @@ impl Http {
         let (settings, timeout) = (&self.settings, timeout.min(self.connection.timeout));
         let deadline = Instant::now() + timeout;
         let files = self.inspect_named_files();
-        let previous = self.memory().clone();
+        let previous = self.memory.locked().clone();
         let endpoints = [
             Some(&settings.health),
             settings.version.as_ref(),
@@ -129,7 +129,7 @@ impl Http {
         if let Some(refusal) = responses.refusal() {
             return Some(refusal);
         }
-        let mut memory = self.memory();
+        let mut memory = self.memory.locked();
         if !self
             .health_endpoints()
             .any(|it| responses.has_command_failed(it))
@@ -157,7 +157,7 @@ impl Http {
             self.read_members(previous.member_id.as_deref(), peers, timeout),
             self.read_alarm(timeout)
         );
-        let mut memory = self.memory();
+        let mut memory = self.memory.locked();
         memory.group_read = members
             .as_ref()
             .is_none_or(Result::is_ok)
@@ -171,7 +171,7 @@ impl Http {
 
     fn replication(&self, responses: &Responses<'_>) -> Replication {
         let (role, caught_up) = (responses.role().unwrap_or_default(), responses.caught_up());
-        let mut memory = self.memory();
+        let mut memory = self.memory.locked();
         memory.is_learner = role.is_learner;
         // A member that is down keeps its ID, and therefore its place in the list of members.
         if role.member_id.is_some() {
@@ -204,9 +204,5 @@ impl Http {
             is_leader: role.is_leader,
             caught_up: caught_up.map_err(|why| format!("{why:#}")),
         }
-    }
-
-    fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

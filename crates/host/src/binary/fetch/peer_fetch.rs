@@ -11,7 +11,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
@@ -28,6 +28,7 @@ use crate::binary::{Client, Error, archive};
 use crate::cluster_link::{ClusterLink, Piece};
 use crate::storage::files;
 use crate::storage::files::run_blocking;
+use crate::system::mutex::MutexExt as _;
 
 /// Maximum size of one piece. Encrypting it must not delay a Raft heartbeat.
 const PIECE_MAX: usize = 256 << 10;
@@ -91,9 +92,7 @@ impl Drop for DownloadGuard {
 }
 
 fn with_active_downloads<T>(act: impl FnOnce(&mut BTreeMap<PathBuf, FetchTarget>) -> T) -> T {
-    act(&mut ACTIVE_DOWNLOADS
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner))
+    act(&mut ACTIVE_DOWNLOADS.locked())
 }
 
 /// Fetches a file into `directory`. Tries this node's parent in the tree, then any member that has

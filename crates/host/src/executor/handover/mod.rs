@@ -7,7 +7,7 @@
 mod tests;
 
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_core::base::ids::NodeName;
@@ -24,6 +24,7 @@ use super::Executor;
 use crate::adapter::http::handover::{Outcome, Transfer};
 use crate::adapter::{Adapter, Http, Peer};
 use crate::storage::files::{self, run_blocking};
+use crate::system::mutex::MutexExt as _;
 
 /// How long writes may be paused before a transfer is aborted.
 const ABORT_AFTER: Duration = Duration::from_secs(10);
@@ -133,11 +134,7 @@ impl Executor {
             is_leader: sample.healthy.then_some(replication.is_leader),
             is_serving: sample.healthy && sample.ready && !sample.drained,
         };
-        let mut task = self
-            .handovers
-            .task
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut task = self.handovers.task.locked();
         if let Ok(mut tracker) = self.handovers.tracker.clone().try_lock_owned() {
             let adapter = self.adapter.clone();
             let (peers, facts) = (self.link.peers(), self.link.handover_facts());

@@ -17,7 +17,7 @@ mod stop_record;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Output;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
@@ -45,6 +45,7 @@ use crate::installation::install::Install;
 use crate::process::subprocess;
 use crate::storage::files;
 use crate::storage::files::io_context;
+use crate::system::mutex::MutexExt as _;
 
 /// The database is not the daemon's child, so its exit and start are detected by polling.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -313,7 +314,7 @@ impl ExternalManager {
     }
 
     fn cache(&self) -> MutexGuard<'_, Cache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.locked()
     }
 
     async fn refresh_status(&self) -> Result<ServiceStatus, Error> {

@@ -10,7 +10,7 @@ mod supported;
 
 use std::collections::BTreeMap;
 use std::mem::take;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use aegis_updates_api::member::HostView;
@@ -23,6 +23,7 @@ use aegis_updates_core::fleet::ca_rotation::Step;
 use aegis_updates_core::fleet::disk::DiskFault;
 use aegis_updates_core::fleet::view::{ClusterView, Host, Liveness, Sample, Voter};
 use aegis_updates_core::state_machine::state::State;
+use aegis_updates_host::system::mutex::MutexExt as _;
 use aegis_updates_raft::view::{ConsensusView, Replication, Role};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -169,10 +170,7 @@ impl SampleStore {
         let Some(node) = state.nodes.values().find(|node| node.member == from) else {
             return;
         };
-        let mut faults = self
-            .disk_faults
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut faults = self.disk_faults.locked();
         match fault {
             Some(fault) => faults.insert(node.name.clone(), Arc::new(fault)),
             None => faults.remove(&node.name),
@@ -180,10 +178,7 @@ impl SampleStore {
     }
 
     fn add_disk_faults(&self, hosts: &mut BTreeMap<NodeName, Host>) {
-        let faults = self
-            .disk_faults
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let faults = self.disk_faults.locked();
         for (name, fault) in faults.iter() {
             if let Some(host) = hosts.get_mut(name) {
                 host.disk_fault = Some(fault.clone());
@@ -211,10 +206,7 @@ impl SampleStore {
     pub fn view(&self, state: &State, consensus: &ConsensusView) -> Arc<ClusterView> {
         let leading = consensus.role == Role::Leader;
         let term = &state.head.term;
-        let mut cached_view = self
-            .previous_view
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut cached_view = self.previous_view.locked();
         // Reuse the previous view's map of hosts if no reader still holds that view.
         let mut hosts = Arc::get_mut(&mut cached_view)
             .map(|previous| take(&mut previous.hosts))
@@ -255,7 +247,7 @@ impl SampleStore {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<TermSamples>> {
-        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
+        self.samples.locked()
     }
 }
 

@@ -10,7 +10,7 @@
 //! state and from the keys that it holds, so every action can be repeated. See
 //! `docs/internals/ca-rotation.md`.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 
 use aegis_updates_core::base::address::host_of;
@@ -21,6 +21,7 @@ use aegis_updates_core::state_machine::commands::{Command, StartCaRotation};
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::{Reply, State};
 use aegis_updates_host::storage::files::run_blocking;
+use aegis_updates_host::system::mutex::MutexExt as _;
 use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
 use aegis_updates_raft::store;
 use anyhow::{Context as _, bail};
@@ -102,7 +103,7 @@ impl KeyStore {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.locked()
     }
 
     pub(super) fn keys(&self) -> Keys {

@@ -3,7 +3,6 @@
 //! A host sends permit requests, periodic health samples, and observations, which report its
 //! progress.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use aegis_updates_core::access::principal::Principal;
@@ -16,6 +15,7 @@ use aegis_updates_core::fleet::observation::Observation;
 use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::state_machine::commands::{AcceptPermit, Command};
 use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_host::system::mutex::MutexExt as _;
 use tokio::time::{Instant, sleep};
 
 use super::MemberService;
@@ -147,10 +147,7 @@ impl MemberService {
     /// still commit.
     pub async fn send_sample(&self, node: NodeName, sample: Sample) {
         let latest = Some((Instant::now(), sample.clone()));
-        *self
-            .last_sample
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = latest;
+        *self.last_sample.locked() = latest;
         // A member whose store was restored from an older copy is excluded from Raft, so its host
         // never receives instructions. If it appeared reachable, the leader could select the node
         // for an update that never finishes, which would block other nodes.

@@ -11,7 +11,7 @@ mod receiver;
 mod transport;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use aegis_updates_api::member::Order;
@@ -19,6 +19,7 @@ use aegis_updates_core::advice::wait_reasons::{Wait, WaitKind};
 use aegis_updates_core::base::version::Cluster;
 use aegis_updates_core::state_machine::commands::RecordNotified;
 use aegis_updates_host::binary::FetchConfig;
+use aegis_updates_host::system::mutex::MutexExt as _;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -45,7 +46,7 @@ pub struct Failures(Mutex<BTreeMap<&'static str, (String, u64)>>);
 
 impl Failures {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<&'static str, (String, u64)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 
     /// Returns each receiver that failed within the last day and has not recovered, and why.
@@ -129,12 +130,7 @@ impl Notifier<'_> {
             return self.submit((state.head.applied, 0), None).await;
         };
         let stored = &state.head.notified_by_receiver;
-        let own = self
-            .cursors
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(name)
-            .copied();
+        let own = self.cursors.locked().get(name).copied();
         // A new receiver starts where the others are.
         let from = stored
             .get(name)
@@ -220,7 +216,7 @@ impl Notifier<'_> {
 
     async fn save_cursor(&self, name: &'static str, cursor: JournalCursor) {
         let lowest = {
-            let mut cursors = self.cursors.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut cursors = self.cursors.locked();
             cursors.insert(name, cursor);
             cursors.values().copied().min().unwrap_or(cursor)
         };

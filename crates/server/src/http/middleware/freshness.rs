@@ -1,10 +1,11 @@
 //! Limits tokens to monitoring on a member that may have missed a revocation.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use aegis_updates_api::member::Consistency;
 use aegis_updates_core::access::principal::Principal;
+use aegis_updates_host::system::mutex::MutexExt as _;
 use tokio::time::{Instant, sleep};
 
 use crate::control::service::Unavailable;
@@ -38,7 +39,7 @@ pub(crate) struct Confirmation(Mutex<Option<Instant>>);
 
 impl Confirmation {
     fn lock(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 }
 

@@ -3,10 +3,11 @@
 //! Signing in exchanges a token for a random secret, in a cookie that scripts cannot read and other
 //! sites cannot use. The session exists only in this daemon's memory, and is deleted at sign-out.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use aegis_updates_api::{PREFIX, WriteOutcome, random};
 use aegis_updates_core::base::digest::Digest;
+use aegis_updates_host::system::mutex::MutexExt as _;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Response, header};
 use tokio::time::Instant;
@@ -60,7 +61,7 @@ impl Sessions {
     /// Returns the hash of the token behind a session cookie, unless the session is unknown or has
     /// expired.
     pub fn token(&self, cookie: &Digest, wall_ms: u64) -> Option<Digest> {
-        let mut sessions = self.lock();
+        let mut sessions = self.0.locked();
         sessions.retain(|session| session.is_valid_at(wall_ms));
         let session = sessions
             .iter()
@@ -69,7 +70,7 @@ impl Sessions {
     }
 
     fn open(&self, cookie: Digest, token: Digest, wall_ms: u64) {
-        let mut sessions = self.lock();
+        let mut sessions = self.0.locked();
         sessions.retain(|session| session.is_valid_at(wall_ms));
         let has_same_token = |session: &OpenSession| session.token == token;
         if sessions
@@ -90,11 +91,9 @@ impl Sessions {
     }
 
     fn end(&self, cookie: Option<Digest>) {
-        self.lock().retain(|session| Some(session.cookie) != cookie);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<OpenSession>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0
+            .locked()
+            .retain(|session| Some(session.cookie) != cookie);
     }
 }
 

@@ -3,7 +3,7 @@
 //! Aegis counts each request that reaches the handler of `/api/v1/query`, including a peer's. It
 //! does not count one that its login check, shield or rate limit has rejected.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use aegis_updates_core::statements::{Counters, Counts, Unread};
@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use super::with_count_options;
 use crate::adapter::{Aegis, request};
+use crate::system::mutex::MutexExt as _;
 
 const METRICS_PATH: &str = "/api/v1/metrics";
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
@@ -30,7 +31,7 @@ pub(crate) struct OwnStatements(Mutex<Counts>);
 
 impl OwnStatements {
     fn lock(&self) -> MutexGuard<'_, Counts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 
     pub(super) fn record(&self, path: &str, status: StatusCode) {

@@ -8,7 +8,7 @@ mod trial;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use aegis_updates_core::access::secret::Secret;
 use reqwest::Method;
@@ -20,6 +20,7 @@ use super::count::with_count_options;
 use super::transport::Endpoint;
 use crate::adapter::reloaded::Reloaded;
 use crate::adapter::{Error, request};
+use crate::system::mutex::MutexExt as _;
 
 const LOGIN_PATH: &str = "/api/v1/auth/login";
 
@@ -54,13 +55,13 @@ impl Login {
     }
 
     pub fn follow(&self, file: PathBuf) {
-        if let Some(configured) = &mut lock(&self.0).configured {
+        if let Some(configured) = &mut self.0.locked().configured {
             configured.follow(file, Credentials::from_file);
         }
     }
 
     pub fn set_refusals(&self, refusals: Refusals) {
-        lock(&self.0).local = Arc::new(Session {
+        self.0.locked().local = Arc::new(Session {
             refusals,
             ..Session::default()
         });
@@ -69,28 +70,28 @@ impl Login {
     /// Switches to a new server in a sandbox, whose refusals do not count against the live one.
     /// Without an `administrator`, requests are anonymous.
     pub fn begin_trial(&self, administrator: Option<Credentials>) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.locked();
         let configured = state.configured.as_ref().map(|it| it.working().clone());
         let logins = administrator.map(|it| configured.into_iter().chain([it]).collect());
         (state.trial, state.local) = (Some(logins.unwrap_or_default()), Arc::default());
     }
 
     pub fn has_credentials(&self) -> bool {
-        !lock(&self.0).candidates().is_empty()
+        !self.0.locked().candidates().is_empty()
     }
 
     pub fn has_session_at(&self, endpoint: &Endpoint) -> bool {
-        let session = lock(&self.0).session(endpoint);
-        lock(&session.token).is_some()
+        let session = self.0.locked().session(endpoint);
+        session.token.locked().is_some()
     }
 
     pub fn forget_session(&self) {
-        *lock(&lock(&self.0).local.token) = None;
+        *self.0.locked().local.token.locked() = None;
     }
 
     /// Allows the file's login again, if the local server has refused it.
     pub fn retry(&self, reason: Retry) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.locked();
         if let Some(latest) = state.candidates().first() {
             state.local.refusals.retry(latest, reason);
         }
@@ -106,10 +107,13 @@ impl Login {
         if !self.has_credentials() {
             return Ok(None);
         }
-        let session = lock(&self.0).session(endpoint);
+        let session = self.0.locked().session(endpoint);
         let attempt = session.attempt.clone().lock_owned().await;
-        lock(&session.token).take_if(|it| Some(it.reveal()) == rejected.map(Secret::reveal));
-        if let Some(token) = lock(&session.token).clone() {
+        session
+            .token
+            .locked()
+            .take_if(|it| Some(it.reveal()) == rejected.map(Secret::reveal));
+        if let Some(token) = session.token.locked().clone() {
             return Ok(Some(token));
         }
         // The server counts a failure even if the caller stops waiting, so the login runs to its end.
@@ -117,7 +121,7 @@ impl Login {
         let task = tokio::spawn(async move {
             let _attempt = attempt;
             let token = login.log_in(&target, &session.refusals).await?;
-            *lock(&session.token) = Some(token.clone());
+            *session.token.locked() = Some(token.clone());
             Ok(Some(token))
         });
         task.await.map_err(|error| Error::InvalidResponse {
@@ -128,9 +132,9 @@ impl Login {
 
     /// Logs in with the file's credentials or, if they are refused, with those that last worked.
     async fn log_in(&self, endpoint: &Endpoint, refusals: &Refusals) -> Result<Secret, Error> {
-        let mut candidates = lock(&self.0).candidates();
+        let mut candidates = self.0.locked().candidates();
         if endpoint.peer.is_some() {
-            let local = lock(&self.0).local.clone();
+            let local = self.0.locked().local.clone();
             candidates.retain(|it| local.refusals.allows(it));
         }
         let mut status = 401;
@@ -139,7 +143,7 @@ impl Login {
             match request_token(endpoint, &credentials).await {
                 Ok(token) => {
                     if endpoint.peer.is_none() {
-                        lock(&self.0).confirm(credentials);
+                        self.0.locked().confirm(credentials);
                     }
                     return Ok(token);
                 }
@@ -169,7 +173,7 @@ impl State {
         let earlier = configured.latest().clone();
         let candidates = configured.candidates();
         if candidates[0] != earlier {
-            *lock(&self.local.token) = None;
+            *self.local.token.locked() = None;
             self.local.refusals.retry(&candidates[0], Retry::Change);
         }
         candidates
@@ -205,8 +209,4 @@ async fn request_token(endpoint: &Endpoint, credentials: &Credentials) -> Result
         url,
         why: "the token is missing".to_owned(),
     })
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use aegis_updates_core::base::digest::Digest;
 use serde::{Deserialize, Serialize};
@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::adapter::aegis::Credentials;
 use crate::process::proc;
 use crate::storage::json_file;
+use crate::system::mutex::MutexExt as _;
 
 /// After this many failures, no login is sent. The rest are left to other clients on this host.
 const FAILURES_MAX: u32 = 8;
@@ -84,7 +85,7 @@ impl Refusals {
 
     /// Applies `change` to the record of the server's current run. Blocks briefly.
     fn update<T>(&self, change: impl FnOnce(&mut Record) -> T) -> T {
-        let mut unsaved = self.unsaved.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unsaved = self.unsaved.locked();
         let Some((file, port)) = &self.shared else {
             return change(unsaved.get_or_insert_default());
         };

@@ -1,7 +1,7 @@
 //! Chooses between a file's new content and the contents that worked before it.
 
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use super::refusal::is_refusal;
 use crate::adapter::Error;
@@ -9,6 +9,7 @@ use crate::adapter::ca_file::Server;
 use crate::adapter::http::Endpoint;
 use crate::adapter::http::output::Output;
 use crate::adapter::reloaded::{Read, Reloaded};
+use crate::system::mutex::MutexExt as _;
 
 /// One call of an endpoint.
 #[derive(Clone, Copy)]
@@ -51,15 +52,15 @@ impl<T: Clone + PartialEq> Fallback<T> {
         call: Call<'_>,
         attempt: impl Fn(T) -> F,
     ) -> Result<Output, Error> {
-        let (first, others) = self.state().candidates();
+        let (first, others) = self.0.locked().candidates();
         let mut result = attempt(first.clone()).await;
-        self.state().record(call, first, &result);
+        self.0.locked().record(call, first, &result);
         for value in others {
             if !is_refusal(call.endpoint, &result) {
                 break;
             }
             let next = attempt(value.clone()).await;
-            let mut state = self.state();
+            let mut state = self.0.locked();
             let is_outdated = value != *state.file.latest() && value != *state.file.working();
             // A failure in the time that was left, or with outdated settings, is not ill health.
             let is_inconclusive = matches!(&next, Err(error) if is_outdated || error.is_timeout());
@@ -73,17 +74,13 @@ impl<T: Clone + PartialEq> Fallback<T> {
 
     /// Returns the file's last valid content.
     pub fn latest(&self) -> T {
-        let mut state = self.state();
+        let mut state = self.0.locked();
         state.refresh();
         state.file.latest().clone()
     }
 
     pub fn describe(&self) -> Option<String> {
-        self.state().file.describe()
-    }
-
-    fn state(&self) -> MutexGuard<'_, State<T>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked().file.describe()
     }
 }
 

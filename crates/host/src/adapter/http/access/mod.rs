@@ -9,7 +9,7 @@ mod tests;
 
 use std::fmt;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use aegis_updates_http_client::{TlsTrust, TrustedCertificates, is_invalid_certificate};
@@ -25,6 +25,7 @@ use crate::adapter::aegis::Credentials;
 use crate::adapter::ca_file::{CaFile, Server};
 use crate::adapter::reloaded::Read;
 use crate::adapter::{Error, request};
+use crate::system::mutex::MutexExt as _;
 
 pub(super) struct Access {
     pub credentials: Fallback<Option<Credentials>>,
@@ -105,10 +106,7 @@ impl Access {
         let trust = match &self.trust {
             Trust::File(file) => file.trust(server, tls_name)?,
             Trust::System(client) => {
-                return Ok(client
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .clone());
+                return Ok(client.locked().clone());
             }
         };
         let trust = match (trust, identity) {
@@ -130,7 +128,7 @@ impl Access {
             && is_invalid_certificate(source)
             && let Ok(reloaded) = request::client(self.timeout, TlsTrust::System)
         {
-            *client.lock().unwrap_or_else(PoisonError::into_inner) = reloaded;
+            *client.locked() = reloaded;
         }
     }
 

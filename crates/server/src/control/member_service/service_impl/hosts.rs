@@ -4,13 +4,13 @@
 
 use std::collections::BTreeMap;
 use std::future::ready;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use aegis_updates_api::member::HostView;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::base::version;
 use aegis_updates_core::data::copy::{CopyId, CopyInfo};
+use aegis_updates_host::system::mutex::MutexExt as _;
 use anyhow::Context as _;
 use futures_util::future::{BoxFuture, join_all};
 
@@ -38,10 +38,7 @@ impl MemberService {
 
     /// Returns the local host's status. Other members request it when there is no leader.
     pub fn local_status(&self) -> HostView {
-        let last_sample = self
-            .last_sample
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let last_sample = self.last_sample.locked();
         let newest = last_sample.as_ref();
         HostView {
             reachable: true,
