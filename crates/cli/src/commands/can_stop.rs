@@ -11,7 +11,7 @@ use aegis_updates_core::plans::gates::Gate;
 use tokio::time::{Instant, sleep};
 
 use super::journal::is_transient;
-use super::{drain, roll};
+use super::{drain, plan_prompt};
 use crate::exit::{Exit, Failure};
 use crate::output::term::note;
 use crate::{CommandResult, Session};
@@ -96,6 +96,6 @@ async fn blocking_reason(session: &Session, node: &str) -> Result<Option<String>
     );
     let mut preview: Preview = session.client.preview_plan(&body).await?;
     preview.blocked.retain(|blocked| blocked.gate != Gate::Hold);
-    let blockers = roll::blocking_reasons(&preview);
+    let blockers = plan_prompt::blocking_reasons(&preview);
     Ok((!blockers.is_empty()).then(|| blockers.join("\n  ")))
 }

@@ -15,7 +15,8 @@ use clap::Args;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::roll::{blocking_reasons, run_plan, with_warnings};
+use super::plan_flow::run_plan;
+use super::plan_prompt::{blocking_reasons, with_warnings};
 use super::status::{WIDTH, wrapped};
 use super::{plan, watch};
 use crate::exit::{Exit, Failure};

@@ -7,7 +7,7 @@ use aegis_updates_api::plans::Preview;
 use aegis_updates_core::base::text::format_names;
 use aegis_updates_host::process::systemd::shell_quote;
 
-use super::roll::with_warnings;
+use super::plan_prompt::with_warnings;
 use crate::exit::Exit;
 use crate::output::term::{self, note};
 

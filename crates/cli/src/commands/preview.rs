@@ -7,7 +7,7 @@ use aegis_updates_api::member::PreviewNode;
 use aegis_updates_api::plans::{CreatePlan, DryRunOutcome, DryRunResponse, Preview};
 use aegis_updates_core::base::duration::format_duration;
 
-use super::roll::describe_release;
+use super::plan_prompt::describe_release;
 use crate::args::Format;
 use crate::exit::{Exit, Failure};
 use crate::output::term::note;

@@ -10,7 +10,8 @@ use aegis_updates_core::plans::spec::Kind;
 use clap::Args;
 
 use super::node_data::describe_copy;
-use super::roll::{blocking_reasons, describe_pace, run_plan, with_warnings};
+use super::plan_flow::run_plan;
+use super::plan_prompt::{blocking_reasons, describe_pace, with_warnings};
 use crate::options::data_policy::DataArgs;
 use crate::options::node_selector::NodeSelector;
 use crate::options::strategy::StrategyArgs;

@@ -23,7 +23,8 @@ use aegis_updates_core::released_text;
 use clap::Args;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::roll::{execute_when_approved, with_warnings};
+use super::plan_flow::execute_when_approved;
+use super::plan_prompt::with_warnings;
 use super::watch;
 use crate::exit::{Exit, Failure};
 use crate::options::data_policy::DataArgs;

@@ -12,7 +12,7 @@ use aegis_updates_core::plans::data_policy::REPLICATED_WRITES;
 use clap::Args;
 
 use crate::commands::status::{WIDTH, wrapped};
-use crate::commands::{roll, watch};
+use crate::commands::{plan_flow, watch};
 use crate::exit::Exit;
 use crate::{CommandResult, Session};
 
@@ -61,7 +61,7 @@ pub async fn rehearse(session: &Session, mut body: CreatePlan) -> CommandResult 
     }
     // `false` is the `detach` argument. `None` means that the plan was not started. A rehearsal
     // changes no node, so its plan ends as `Cancelled` on success.
-    match roll::create_and_execute(session, body, &preview, false).await? {
+    match plan_flow::create_and_execute(session, body, &preview, false).await? {
         Some(id) => watch::watch(session, &id, PlanStatus::Cancelled).await,
         None => Ok(Exit::NeedsOperator),
     }

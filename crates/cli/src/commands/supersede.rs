@@ -1,0 +1,106 @@
+//! Replaces one plan with another, for `plan supersede` and `roll --instead`. The old plan is
+//! cancelled only after a preview has shown that the new one can start.
+
+use aegis_updates_api::client::PlanQuery;
+use aegis_updates_api::derive_request::{CannotSupersede, check_can_supersede, other_conflict};
+use aegis_updates_api::plan::{Plan, PlanStatus};
+use aegis_updates_api::plans::{CreatePlan, PlanResponse, Plans, Preview};
+use aegis_updates_api::summary::Summary;
+use aegis_updates_core::base::ids::PlanId;
+
+use super::forecast::KnownRefusal;
+use super::plan_flow::{update, will_ask};
+use super::plan_prompt::describe_obstacles;
+use super::watch;
+use crate::exit::Failure;
+use crate::output::confirm;
+use crate::{CommandResult, Session};
+
+/// Cancels `predecessor`, or the active plan if it is `None`, and runs the update in `body`.
+pub(super) async fn replace_plan(
+    session: &Session,
+    predecessor: Option<&Plan>,
+    body: CreatePlan,
+    detach: bool,
+) -> CommandResult {
+    // Report a known refusal of the new plan before the question that cancels the old one.
+    if will_ask(session) {
+        let preview: Preview = session.client.preview_plan(&body).await?;
+        if let Some(refusal) = KnownRefusal::find(&preview) {
+            return Ok(refusal.report());
+        }
+    }
+    if let Some(pending) = predecessor.filter(|plan| plan.status == PlanStatus::Pending) {
+        let id = pending.id;
+        check_successor(session, id, &body).await?;
+        confirm::yes_no(session, &format!("Cancel {id}, which has not started?"))?;
+        session.client.cancel_plan(&id).await?;
+    } else {
+        cancel_active_plan(session, predecessor.map(|plan| plan.id), &body).await?;
+    }
+    update(session, body, detach).await
+}
+
+/// Checks that `plan` can be superseded.
+///
+/// Only a drain that has started is rejected. Unlike the HTTP route, the CLI accepts a plan that
+/// has ended or is rolling back, so that an operator can repeat an interrupted command, or roll a
+/// fix without waiting for the rollback.
+pub(super) fn check_predecessor(plan: &Plan) -> Result<(), Failure> {
+    match check_can_supersede(plan) {
+        Err(why @ CannotSupersede::Drain) if plan.status != PlanStatus::Pending => {
+            Err(Failure::NotConfirmed(format!(
+                "cannot supersede {}: {why}. When the work is finished, run `aegis-updates node undrain NODE`",
+                plan.id
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Previews the replacement for plan `id`, so that a working plan is not cancelled for one that
+/// cannot start.
+async fn check_successor(session: &Session, id: PlanId, body: &CreatePlan) -> Result<(), Failure> {
+    let preview: Preview = session.client.preview_plan(body).await?;
+    let Plans { plans, .. } = session.client.plans(&PlanQuery::default()).await?;
+    let conflict = other_conflict(&plans, &preview.waves, id)
+        .map(|other| format!("{other} is active on some of the same nodes"));
+    match describe_obstacles(&preview, Some(id))
+        .into_iter()
+        .next()
+        .or(conflict)
+    {
+        Some(problem) => Err(Failure::NotConfirmed(format!(
+            "{id} was not cancelled, because the new plan cannot start\n  {problem}"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Cancels the active plan so that `body` can replace it, and waits until every node in progress is
+/// finished or reverted.
+async fn cancel_active_plan(
+    session: &Session,
+    plan_id: Option<PlanId>,
+    body: &CreatePlan,
+) -> Result<(), Failure> {
+    let summary: Summary = session.client.summary().await?;
+    let Some(active) = summary.progress else {
+        return Ok(());
+    };
+    // The summary has the progress of one plan, and lists any other active plans separately.
+    if plan_id.is_none() && !summary.beside.is_empty() {
+        let message = "`--instead` is ambiguous because several plans are active. Cancel one with `aegis-updates plan cancel PLAN`, then roll without `--instead`";
+        return Err(Failure::usage(message));
+    }
+    let id = plan_id.unwrap_or(active.plan);
+    let PlanResponse { plan, .. } = session.client.plan(&id).await?;
+    check_predecessor(&plan)?;
+    check_successor(session, id, body).await?;
+    confirm::yes_no(session, &format!("Cancel {id} ({})?", summary.headline))?;
+    // Discard the cancelled plan's exit code. The command's result is that of the new plan.
+    let request = session.client.cancel_plan(&id);
+    watch::post_and_watch(session, request, |_| PlanStatus::Cancelled)
+        .await
+        .map(drop)
+}
