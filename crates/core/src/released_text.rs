@@ -9,6 +9,10 @@ use std::ops::Range;
 use crate::fleet::observation::Outlook;
 use crate::plans::data_policy::REVIEW_PAUSE;
 
+/// The stored reason for skipping a node that is marked down. It serves as a code: the leader
+/// includes only such a node in a rollback again when its host returns.
+pub(crate) const MARKED_DOWN: &str = "its host is marked down";
+
 /// The fallback for `Progress::outlook`, given a node's failure and its data notes.
 pub fn outlook(detail: Option<&str>, notes: &[String]) -> Option<Outlook> {
     let has_note = |prefix: &str| notes.iter().any(|it| it.starts_with(prefix));

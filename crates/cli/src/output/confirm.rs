@@ -19,7 +19,7 @@ pub fn ask(skip_prompt: bool, question: &str) -> Result<(), Failure> {
     if skip_prompt {
         return Ok(());
     }
-    match prompt(&format!("{question} [y/N] "))?.as_str() {
+    match prompt(question, " [y/N] ")?.as_str() {
         "y" | "Y" | "yes" => Ok(()),
         _ => Err(Failure::NotConfirmed("not confirmed".to_owned())),
     }
@@ -44,7 +44,7 @@ pub fn typed(skip_prompt: bool, warning: &str, name: &str) -> Result<(), Failure
         return Ok(());
     }
     let question = format!("{warning}\nType the cluster name ({name}) to confirm: ");
-    if prompt(&question)? == name && !name.is_empty() {
+    if prompt(&question, "")? == name && !name.is_empty() {
         return Ok(());
     }
     Err(Failure::NotConfirmed(
@@ -60,12 +60,13 @@ fn require_terminal() -> Result<(), Failure> {
     Err(Failure::NotConfirmed(why.to_owned()))
 }
 
-fn prompt(question: &str) -> Result<String, Failure> {
+fn prompt(question: &str, choices: &str) -> Result<String, Failure> {
     // Without a terminal, still print the question so that the user sees what `--yes` would
     // confirm.
-    require_terminal().inspect_err(|_| note!("{}", question.trim_end_matches(" [y/N] ")))?;
+    require_terminal().inspect_err(|_| note!("{question}"))?;
+    let question = super::term::sanitize(question);
     // Read the reply even if stderr is closed.
-    let _ = write!(std::io::stderr(), "{}", super::term::sanitize(question));
+    let _ = write!(std::io::stderr(), "{question}{choices}");
     let mut line = String::new();
     let read = std::io::stdin().read_line(&mut line);
     read.map_err(|error| {

@@ -4,6 +4,7 @@
 use aegis_updates_api::journal::{RawFact, Record};
 use aegis_updates_core::base::text::split_log;
 use aegis_updates_core::journal::record::actor_name;
+use aegis_updates_core::released_text::has_cause;
 use comfy_table::{ContentArrangement, Table, presets};
 
 use super::{Column, cell};
@@ -134,7 +135,7 @@ fn description(record: &Record) -> String {
         text = split_log(&text).0;
     }
     match &record.reason {
-        Some(reason) if !text.contains(reason) => format!("{text} ({reason})"),
+        Some(reason) if !has_cause(&text, reason) => format!("{text} ({reason})"),
         _ => text,
     }
 }

@@ -214,7 +214,7 @@ fn roll_forward_remedy(
             .map_or_else(|| version.to_string(), |digest| digest.to_string());
         let help = Help::new(
             format!("to allow {version} to be rolled again"),
-            format!("aegis-updates release unquarantine {build} --reason TEXT"),
+            Help::unquarantine_command(&build),
         );
         return (rank, version.to_string(), help);
     }

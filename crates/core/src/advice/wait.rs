@@ -73,6 +73,11 @@ impl Help {
         }
     }
 
+    /// Returns the command that lifts the quarantine of `build`, a version or a digest.
+    pub fn unquarantine_command(build: &str) -> String {
+        format!("aegis-updates release unquarantine {build} --reason TEXT")
+    }
+
     pub(crate) fn is_roll(&self) -> bool {
         use Remedy::{Roll, RollFile, RollFixed, RollForward};
         matches!(
@@ -116,6 +121,11 @@ impl Wait {
     /// Creates a condition on which an operator can act, but does not have to.
     pub fn offer(code: &str, subject: &impl ToString, detail: impl Into<String>) -> Self {
         Self::new(WaitKind::Offer, code, Some(subject.to_string()), detail)
+    }
+
+    /// Returns whether the condition is a safety check that blocks a plan.
+    pub fn is_gate(&self) -> bool {
+        self.code.starts_with("gate_")
     }
 
     /// Attributes the condition to `plan`, for use when several plans are active.

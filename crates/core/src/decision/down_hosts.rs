@@ -10,7 +10,7 @@ use crate::fleet::node::Node;
 use crate::fleet::view::ClusterView;
 use crate::plans::plan::{Direction, Plan, Status};
 use crate::plans::progress::{self, Progress};
-use crate::state_machine::commands::node::skip_node::MARKED_DOWN;
+use crate::released_text::MARKED_DOWN;
 use crate::state_machine::commands::{Command, MarkNodeUp, RetryNode, SkipNode};
 use crate::state_machine::settle::needs_rollback;
 use crate::state_machine::state::State;

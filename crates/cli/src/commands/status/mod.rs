@@ -22,7 +22,7 @@ use aegis_updates_api::summary::{NewestUpdate, Summary, Verdict};
 use aegis_updates_core::advice::wait_reasons::{Help, ROLLBACK_FAILED, Wait, WaitKind};
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::text::format_names;
-use aegis_updates_core::released_text::explain_code;
+use aegis_updates_core::released_text::{explain_code, has_cause};
 
 pub(crate) use self::repeats::Repeats;
 pub(crate) use self::wrap::keep_first_log;
@@ -149,8 +149,7 @@ fn plain_screen(summary: &Summary) -> Vec<String> {
     lines.extend(nodes::lines(&summary.nodes));
     // Show a transient wait only if it has a deadline after which something else happens. The
     // ATTENTION headline does not name the checks that block a plan, so show those too.
-    let blocks_plan =
-        |wait: &Wait| summary.verdict == Verdict::Attention && wait.code.starts_with("gate_");
+    let blocks_plan = |wait: &Wait| summary.verdict == Verdict::Attention && wait.is_gate();
     let is_hidden = |wait: &&Wait| {
         wait.kind == WaitKind::Passing && wait.left_ms.is_none() && !blocks_plan(wait)
     };
@@ -327,7 +326,7 @@ fn last_update_lines(update: &NewestUpdate, waits: &[Wait], is_idle: bool) -> Ve
 pub(crate) fn quarantine_notice(update: &NewestUpdate, waits: &[Wait]) -> Vec<String> {
     let command = unquarantine_command(update);
     let mut remedies = waits.iter().flat_map(|wait| &wait.help);
-    if remedies.any(|help| help.command.contains(&command)) {
+    if remedies.any(|help| help.command == command) {
         return Vec::new();
     }
     let_in(update)
@@ -336,7 +335,7 @@ pub(crate) fn quarantine_notice(update: &NewestUpdate, waits: &[Wait]) -> Vec<St
 fn unquarantine_command(update: &NewestUpdate) -> String {
     let digest = update.quarantine_sha256.map(|digest| digest.to_string());
     let build = digest.as_ref().unwrap_or(&update.to);
-    format!("aegis-updates release unquarantine {build} --reason TEXT")
+    Help::unquarantine_command(build)
 }
 
 /// Returns the command that lifts the quarantine, if the update's release is quarantined.
@@ -394,7 +393,7 @@ fn rollback_reason(summary: &Summary) -> Vec<String> {
 /// Renders the output of `explain` for one plan.
 fn explain_plan(response: &Explanation) -> Vec<String> {
     let status = output::cell(&response.status);
-    let is_listed = |why: &&String| response.waits.iter().any(|wait| wait.detail.contains(*why));
+    let is_listed = |why: &&String| response.waits.iter().any(|it| has_cause(&it.detail, why));
     let why = response.detail.as_deref().map(explain_code);
     let why = why.as_ref().filter(|why| !is_listed(why));
     let why = why.map(|why| format!(": {why}"));

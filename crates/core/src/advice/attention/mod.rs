@@ -204,10 +204,7 @@ fn deduplicate_waits(state: &State, view: &ClusterView, mut waits: Vec<Wait>) ->
     // If the next node is unreachable, replace its blocked checks with a wait that also says what
     // happens next.
     for plan in state.active_plans() {
-        for wait in waits
-            .iter_mut()
-            .filter(|wait| wait.code.starts_with("gate_"))
-        {
+        for wait in waits.iter_mut().filter(|wait| wait.is_gate()) {
             let next_node = wait.subject.as_ref().and_then(|name| name.parse().ok());
             let next_node = next_node.filter(|name| plan.nodes.contains_key(name));
             if let Some(name) = next_node.filter(|name| !is_reachable(view, name)) {
@@ -227,7 +224,7 @@ fn deduplicate_waits(state: &State, view: &ClusterView, mut waits: Vec<Wait>) ->
         .filter(waits_for_slot)
         .map(|wait| wait.subject.clone())
         .collect();
-    waits.retain(|wait| !(wait.code.starts_with("gate_") && queued.contains(&wait.subject)));
+    waits.retain(|wait| !(wait.is_gate() && queued.contains(&wait.subject)));
     // Likewise, if another plan holds the slot, report only the slot check.
     let blocked_by_slot = waits
         .iter()
@@ -235,13 +232,11 @@ fn deduplicate_waits(state: &State, view: &ClusterView, mut waits: Vec<Wait>) ->
     let blocked_by_slot: BTreeSet<Option<String>> =
         blocked_by_slot.map(|wait| wait.subject.clone()).collect();
     waits.retain(|wait| {
-        wait.code == slot_code
-            || !wait.code.starts_with("gate_")
-            || !blocked_by_slot.contains(&wait.subject)
+        wait.code == slot_code || !wait.is_gate() || !blocked_by_slot.contains(&wait.subject)
     });
     let mut reported = BTreeSet::new();
     // One unreachable host can cause several waits. Keep one per subject.
-    waits.retain(|wait| wait.code.starts_with("gate_") || reported.insert(wait.subject.clone()));
+    waits.retain(|wait| wait.is_gate() || reported.insert(wait.subject.clone()));
     waits
 }
 

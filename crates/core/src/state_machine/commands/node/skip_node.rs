@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::{NodeName, PlanId};
 use crate::plans::plan::Status;
 use crate::plans::progress;
+use crate::released_text::MARKED_DOWN;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
@@ -16,9 +17,6 @@ use crate::state_machine::state::{Reply, State};
 use crate::state_machine::transitions::{
     bump_revision, progress, transition_node, wrong_node_status, wrong_status,
 };
-
-/// The reason that is recorded if the leader skips a node that is marked down.
-pub const MARKED_DOWN: &str = "its host is marked down";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SkipNode {
