@@ -122,6 +122,33 @@ fn request_that_outlives_the_fence_explains_only_what_the_copy_lacks() {
 }
 
 #[test]
+fn withdrawn_rollback_does_not_excuse_the_update() {
+    for (release, breaks_login) in [("good", false), ("good", true), ("bad", false)] {
+        // A retry restores the origin's copy, which is no rollback.
+        for is_retry in [false, true] {
+            with_host(DataConfig::default(), |host| {
+                let mut rollback = requested_rollback(running(host));
+                rollback.policy.accept_loss.insert("keys".to_owned());
+                if is_retry {
+                    restart(host, &update_to("first"));
+                }
+                restart(host, &update_to(release));
+                complete(procedure::protect(host, &rollback)).unwrap();
+                if breaks_login {
+                    host.host.data.login_refused_until_ms = u64::MAX;
+                }
+                match (release, breaks_login, verify(host)) {
+                    ("good", false, Ok(_))
+                    | ("good", true, Err(Hold::NotVerified(_)))
+                    | ("bad", _, Err(Hold::Missing(_))) => {}
+                    other => panic!("{other:?}, retry: {is_retry}"),
+                }
+            });
+        }
+    }
+}
+
+#[test]
 fn point_that_expires_during_the_restart_is_a_note() {
     with_host(with_points(Conduct::default()), |host| {
         host.host.data.add_point();

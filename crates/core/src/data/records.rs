@@ -66,7 +66,7 @@ pub struct Records {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restart {
     pub origin: Origin,
-    /// The newest attempt.
+    /// The newest attempt, even if it was withdrawn before the stop.
     pub task: DataTask,
     /// What that attempt still has to do while the database is down.
     pub pending: Option<Pending>,
@@ -186,6 +186,21 @@ impl Restart {
     /// Returns the binary that last ran on the live files.
     pub(super) fn last_binary(&self) -> Digest {
         self.started.unwrap_or(self.origin.binary)
+    }
+
+    /// Whether `task` is a rollback that never took effect, so that `running` is still the unverified
+    /// update. That update gets neither the leniency of a rollback nor its `--accept-loss`.
+    pub(super) fn is_rollback_withdrawn(&self, running: Digest) -> bool {
+        // A restore of everything shows no rollback, because the retry of an update also makes one.
+        let has_restored_models = self.restores.iter().any(|it| it.models.is_some());
+        let is_other_binary = running != self.task.target && running != self.origin.binary;
+        self.task.is_rollback && is_other_binary && !has_restored_models
+    }
+
+    /// Whether `running` has replaced the origin's binary in an update.
+    pub(super) fn is_update(&self, running: Digest) -> bool {
+        let is_forward = !self.task.is_rollback || self.is_rollback_withdrawn(running);
+        is_forward && running != self.origin.binary
     }
 
     /// Returns the pending decision, if it was made for this binary.

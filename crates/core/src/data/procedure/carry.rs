@@ -166,7 +166,7 @@ pub(super) async fn excuse_sealed(
         return Ok(verdict);
     };
     let Restart { origin, task, .. } = restart;
-    if binary != origin.binary && !task.is_rollback && !task.is_irreversible {
+    if restart.is_update(binary) && !task.is_irreversible {
         let Some((copy, _)) = origin.copy.clone() else {
             return Ok(verdict);
         };

@@ -86,8 +86,7 @@ pub(super) async fn compare(
 fn release_broke_login(host: &mut impl DataHost, restart: &Restart, binary: Digest) -> bool {
     let Restart { origin, task, .. } = restart;
     let counted = origin.reading.as_ref().filter(|_| !origin.refused_login);
-    binary != origin.binary
-        && !task.is_rollback
+    restart.is_update(binary)
         && !task.is_irreversible
         && counted.is_some_and(|(_, then)| is_unbroken(then.as_ref(), host.fence().as_ref()))
 }
@@ -128,8 +127,8 @@ async fn read_sources(
             let control = outcome.step(0).ok();
             part.control = control.map(|it| it.only(|model| shrunk.contains(model)));
             // Expiry must not fail a rollback or a restart, on a host that cannot run the trial.
-            part.source
-                .take_if(|_| reader == binary || restart.task.is_rollback);
+            let is_rollback = restart.task.is_rollback && !restart.is_rollback_withdrawn(binary);
+            part.source.take_if(|_| reader == binary || is_rollback);
         } else if has_run_alone {
             // There is nothing to go back to. But clients would overwrite a damaged file.
             let damaged = models_of(&actual.damage_since(&part.reading));
@@ -189,7 +188,7 @@ async fn read(
 /// the update has checked.
 fn is_waived(restart: &Restart, why: &Unknown) -> bool {
     let task = &restart.task;
-    let is_update = !task.is_rollback && task.target != restart.origin.binary;
+    let is_update = restart.is_update(restart.started.unwrap_or(task.target));
     task.policy.skip_rehearsal
         && match why {
             Unknown::NoMemory { .. } => true,
@@ -289,11 +288,13 @@ fn tolerance(
     if accepted.contains(OTHER_FILES) && may_discard_log {
         accepted.extend(layout.restorable);
     }
-    let accepted = accepted.iter();
-    let is_restore = restart.task.is_rollback || restart.task.policy.restore_copy.is_some();
-    let accepted = accepted.filter(|model| !is_restore || !restored.contains(model));
+    if restart.is_rollback_withdrawn(binary) {
+        accepted.clear();
+    } else if restart.task.is_rollback || restart.task.policy.restore_copy.is_some() {
+        accepted.retain(|model| !restored.contains(model));
+    }
     Tolerance {
-        accepted: accepted.cloned().collect(),
+        accepted,
         accepted_earlier: restart.accepted.clone(),
         unrecoverable,
         reports_possible_loss: !restart.task.cannot_record_loss,

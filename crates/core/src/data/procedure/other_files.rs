@@ -79,9 +79,7 @@ pub(super) async fn check_after_start(
     binary: Digest,
 ) -> Result<Option<Loss>, Unknown> {
     let (task, binaries) = (&restart.task, [restart.origin.binary, binary]);
-    // A rollback that is withdrawn before its stop leaves its task, but the update still runs.
-    let has_gone_back = task.is_rollback && (binary == task.target || !restart.restores.is_empty());
-    let is_update = !has_gone_back && !restart.restores_backup && binary != restart.origin.binary;
+    let is_update = restart.is_update(binary) && !restart.restores_backup;
     let Some((copy, fence)) = restart.origin.copy.as_ref().filter(|_| is_update) else {
         return Ok(None);
     };
