@@ -111,6 +111,12 @@ pub trait DataHost {
     /// Lists the files that no model explains. Empty for a database whose files are not judged.
     async fn other_files(&mut self, files: &Files) -> Result<OtherFiles, Unknown>;
 
+    /// Whether the database may get the older files of this copy. One with its own replication log may
+    /// not: it would lack entries that it has acknowledged, and forget its votes.
+    fn allows_restore(&self, _copy: &CopyId) -> bool {
+        true
+    }
+
     /// Makes the files of `models`, or all files, equal to the copy's. No binary can start from this
     /// call until the host next starts one. `models` may include entries with `PATH_PREFIX`.
     async fn restore(

@@ -6,6 +6,7 @@
 //! |---|---|---|
 //! | `NotStarted` | Are as the verified binary left them | A start, or `verify` if it never stopped |
 //! | `Unverified` | May have been damaged by the started binary | A successful `verify` |
+//! | `HalfRestored` | May be partly those of a `--back-up-data` copy | The end of that restore, or a repeated rollback if it was abandoned. `verify` fails |
 //! | `Replaced` | Were replaced by a `--back-up-data` copy | `verify`, which compares nothing |
 //!
 //! Each attempt moves its restores from `pending` (decided) to `unfinished` (begun), and clears that
@@ -98,6 +99,7 @@ pub struct Restart {
 pub(super) enum Phase {
     NotStarted,
     Unverified { binary: Digest },
+    HalfRestored,
     Replaced,
 }
 
@@ -140,23 +142,7 @@ impl Origin {
     }
 }
 
-impl Pending {
-    /// Returns work whose decision does not rely on a fence.
-    pub const fn unfenced(start: Start) -> Self {
-        Self {
-            start,
-            fence: None,
-            save: None,
-        }
-    }
-}
-
 impl Restart {
-    /// Whether the restore of a `--back-up-data` copy has begun and is unfinished or was abandoned.
-    pub(super) const fn is_half_restored(&self) -> bool {
-        self.restores_backup && (!self.unfinished.is_empty() || self.restores.is_empty())
-    }
-
     pub const fn new(origin: Origin, task: DataTask) -> Self {
         Self {
             origin,
@@ -178,8 +164,11 @@ impl Restart {
     pub(super) const fn phase(&self) -> Phase {
         match self.started {
             None => Phase::NotStarted,
-            Some(_) if self.restores_backup => Phase::Replaced,
-            Some(binary) => Phase::Unverified { binary },
+            Some(binary) if !self.restores_backup => Phase::Unverified { binary },
+            Some(_) if !self.unfinished.is_empty() => Phase::HalfRestored,
+            // This is how `abandon_restores` stores the phase.
+            Some(_) if self.restores.is_empty() => Phase::HalfRestored,
+            Some(_) => Phase::Replaced,
         }
     }
 
@@ -213,7 +202,25 @@ impl Restart {
         self.origin.copy.is_none() && self.last_binary() == self.origin.binary
     }
 
-    /// Enters `Unverified` or `Replaced`: the task's target may start once the restores have completed.
+    /// Lets the binary that ran last start again on its own files, which needs no copy and no restore.
+    /// A pending decision was for another binary, and this start outdates it. `NotStarted` becomes
+    /// `Unverified`, because the stop may have lost records. The other phases stay.
+    pub(super) fn record_same_binary_start(&mut self) {
+        self.pending = None;
+        self.started = Some(self.last_binary());
+    }
+
+    /// Gives up the unfinished restores, because files must not change under a running database.
+    /// The phase stays: `verify` judges `Unverified` files by their counts, and rejects `HalfRestored`.
+    pub(super) fn abandon_restores(&mut self) {
+        if self.phase() == Phase::HalfRestored {
+            // A copy that counts as restored is deleted, and a repeated rollback needs this one.
+            self.restores.clear();
+        }
+        self.unfinished.clear();
+    }
+
+    /// Enters `Unverified` or `HalfRestored`: the task's target may start once the restores have completed.
     pub(super) fn record_start(&mut self, start: Start, fence: Option<Fence>) {
         self.unfinished.clone_from(&start.restores);
         // A restore of everything undoes the earlier restores.
@@ -226,6 +233,7 @@ impl Restart {
             // A retry must not return to the data that was replaced on purpose.
             self.origin = Origin::uncounted(self.task.target);
         }
+        // The next process is counted afresh, but strictly in the models that this one lacked.
         self.suspect.extend(models_of(&self.missing));
         self.missing.clear();
         self.pending = None;
@@ -238,7 +246,7 @@ impl Records {
     /// Whether the restart in progress has allowed a binary to start.
     pub fn has_started(&self) -> bool {
         let phase = self.restart.as_ref().map(Restart::phase);
-        matches!(phase, Some(Phase::Unverified { .. } | Phase::Replaced))
+        phase.is_some_and(|phase| phase != Phase::NotStarted)
     }
 
     /// Whether the database can count its data, and a plan with data checks has included it.
@@ -253,7 +261,11 @@ impl Records {
             .restart
             .get_or_insert_with(|| Restart::new(origin, task.clone()));
         restart.task = task.clone();
-        restart.pending = Some(Pending::unfenced(Start::on_whole_copy(copy)));
+        restart.pending = Some(Pending {
+            start: Start::on_whole_copy(copy),
+            fence: None,
+            save: None,
+        });
         restart
     }
 
@@ -331,12 +343,21 @@ mod tests {
         for (start, phase, origin, is_restoring) in [
             (Start::default(), Phase::Unverified { binary }, old, false),
             (undo, Phase::Unverified { binary }, old, true),
-            (Start::on_whole_copy(&copy), Phase::Replaced, binary, true),
+            (
+                Start::on_whole_copy(&copy),
+                Phase::HalfRestored,
+                binary,
+                true,
+            ),
         ] {
             let mut restart = Restart::new(Origin::uncounted(old), DataTask::recovery(binary));
             assert_eq!(restart.phase(), Phase::NotStarted);
             restart.record_start(start, None);
             assert_eq!((restart.phase(), restart.origin.binary), (phase, origin));
+            let mut abandoned = restart.clone();
+            abandoned.abandon_restores();
+            abandoned.record_same_binary_start();
+            assert_eq!(abandoned.phase(), phase);
             let records = Records {
                 restart: Some(restart),
                 ..Records::default()

@@ -2,7 +2,7 @@
 //!
 //! | Phase of the restart | Clients since the origin's copy | Situation | Trusted files |
 //! |---|---|---|---|
-//! | None, `NotStarted` or `Replaced` | | `Verified` | Live |
+//! | None, `NotStarted`, `HalfRestored` or `Replaced` | | `Verified` | Live |
 //! | `Unverified` | Shut out by one unbroken fence | `Fenced` | The copy |
 //! | `Unverified` | May have written, or there is no copy | `Exposed` | Live |
 //!
@@ -54,7 +54,8 @@ impl Situation {
         };
         let started = match restart.phase() {
             // The restore of a `--back-up-data` copy gives a verified binary its own files back.
-            Phase::NotStarted | Phase::Replaced => return Self::Verified,
+            // A repeated rollback restores all of it, and `verify` rejects a half-restored node.
+            Phase::NotStarted | Phase::HalfRestored | Phase::Replaced => return Self::Verified,
             Phase::Unverified { binary } => binary,
         };
         let mut missing = restart.missing.clone();

@@ -1,14 +1,11 @@
 //! Keeps old data directories away from a database that has its own replication log.
 //!
 //! A restored member would lack entries that it has acknowledged, and forget its votes. Requests for
-//! a restore are refused here. A rollback keeps the current files, and its restores are cancelled.
+//! a restore are refused here. A rollback keeps the current files, because the core cancels its restores
+//! (see `DataHost::allows_restore`).
 
-use aegis_updates_core::data::copy::CopyId;
-use aegis_updates_core::data::host::DataHost;
-use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::{Failure, FailureKind};
 
-use super::session::Session;
 use crate::adapter::Adapter;
 
 impl Adapter {
@@ -27,18 +24,5 @@ impl Adapter {
              directory would lack entries that it has acknowledged. Use the database's own backup tools"
         );
         Err(Failure::new(FailureKind::Permanent, why))
-    }
-}
-
-impl Session<'_> {
-    /// Skips the restore of `copy`. If an earlier release began it, the files that it replaced are
-    /// put back, so that the member has its whole log.
-    pub(super) async fn undo_or_skip_restore(&mut self, copy: &CopyId) -> Result<(), Unknown> {
-        let replaced = copy.replaced();
-        if self.copies().await?.iter().any(|it| it.id == replaced) {
-            return self.restore_files(replaced, None).await;
-        }
-        tracing::warn!(%copy, "skipped a restore, because the database has its own log");
-        Ok(())
     }
 }

@@ -10,13 +10,8 @@
 //! | `restore` | The live files | The start lock is taken first |
 //! | `delete` | Removes a copy | The core names the copy |
 //!
-//! A database with its own replication log must never get old files (see `own_log`). For it, `restore`
-//! does not restore the requested copy, and succeeds in one of two ways:
-//!
-//! | The copy `copy.replaced()` | Meaning | Outcome |
-//! |---|---|---|
-//! | Exists | An earlier release may have begun this restore | Every live file is restored from that copy, which undoes it |
-//! | Does not exist | No file was replaced | Nothing changes, and a warning is logged |
+//! `restore` and `delete` destroy files, and do exactly what they are asked. The core calls `restore`
+//! only while the database is stopped, after it has saved the files or found that a copy covers them.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -107,7 +102,8 @@ impl<'a> Session<'a> {
         let (memory, records) = (&self.protector.memory, &self.stored.records);
         memory.status.send_replace(records.status());
         memory.settings.send_replace(self.stored.settings.clone());
-        // The carry is withheld while a restart is in progress.
+        // `carry` tracks the export of what the database holds only in memory. The background task
+        // that imports it after a crash must not see it during a restart, where `verify` imports it.
         let carry = records.restart.is_none().then(|| records.carry.clone());
         memory.carry.send_replace(carry);
         let next_expiry = Some(records.next_expiry_unix_ms);
@@ -151,18 +147,6 @@ impl<'a> Session<'a> {
     pub(super) async fn file_job<T: DeserializeOwned>(&self, job: FileJob) -> Result<T, Unknown> {
         let location = self.known_location()?;
         self.protector.helper.run(Job::Files(location, job)).await
-    }
-
-    /// Replaces live files. The start lock keeps a process manager from starting the database on
-    /// half-restored files, and stays until this host next starts a binary.
-    pub(super) async fn restore_files(
-        &self,
-        copy: CopyId,
-        models: Option<BTreeSet<String>>,
-    ) -> Result<(), Unknown> {
-        let install = self.protector.install.clone();
-        run_blocking(move || start_lock::lock(&install)).await?;
-        self.file_job(FileJob::Restore { copy, models }).await
     }
 }
 
@@ -351,15 +335,25 @@ impl DataHost for Session<'_> {
         }
     }
 
+    fn allows_restore(&self, copy: &CopyId) -> bool {
+        let has_own_log = self.protector.adapter.has_own_log();
+        if has_own_log {
+            tracing::warn!(%copy, "skipped a restore, because the database has its own log");
+        }
+        !has_own_log
+    }
+
     async fn restore(
         &mut self,
         copy: &CopyId,
         models: Option<&BTreeSet<String>>,
     ) -> Result<(), Unknown> {
-        if self.protector.adapter.has_own_log() {
-            return self.undo_or_skip_restore(copy).await;
-        }
-        self.restore_files(copy.clone(), models.cloned()).await
+        // The start lock keeps a process manager from starting the database on half-restored files.
+        // It stays until this host next starts a binary.
+        let install = self.protector.install.clone();
+        run_blocking(move || start_lock::lock(&install)).await?;
+        let (copy, models) = (copy.clone(), models.cloned());
+        self.file_job(FileJob::Restore { copy, models }).await
     }
 
     async fn delete(&mut self, copy: &CopyId) -> Result<(), Unknown> {

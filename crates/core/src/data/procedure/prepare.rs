@@ -70,10 +70,12 @@ impl<H: DataHost> Step<'_, H> {
         if !task.policy.rehearse_only {
             check_room_for(self.host, &self.records, &facts).await?;
         }
+        // This refusal waits for the decision, so that one message asks for all the consent.
         let write_refusal = match self.host.check_write_store().await {
             Ok(()) => None,
             Err(why) => without_write_store(&self.records, &facts, why).err(),
         };
+        // A database that was counted before must not escape the checks by losing its routes.
         let was_never_counted = facts.earlier.is_none();
         match (answer(self.host, facts, decide).await, write_refusal) {
             (Err(Hold::NotRehearsed(Unknown::NotCountable)), _) if was_never_counted => {
@@ -138,6 +140,7 @@ impl<H: DataHost> Step<'_, H> {
         if let Some(survivors) = start.survivors.clone() {
             records.rehearsed = Some((task.target, survivors));
         }
+        // An automatic rollback has no consent of its own, and inherits this from the plan.
         if !task.policy.recovery {
             records.may_miss_writes = task.policy.accepts(REPLICATED_WRITES);
         }
@@ -161,10 +164,12 @@ impl<H: DataHost> Step<'_, H> {
 
     async fn protect_uncountable(&mut self, task: &DataTask) -> Result<Prepared, Hold> {
         let copy = self.uncountable_restore(task).await?;
+        // Without counts, an earlier attempt has left nothing to compare with.
         self.records.restart = None;
         if let Some(copy) = &copy {
             let restart = self.records.plan_whole_restore(task, copy);
             if let Process::Running(binary) = self.host.process().await? {
+                // The copy of the replaced files is labelled with the binary that wrote them.
                 restart.origin.binary = binary;
             }
         }
@@ -223,6 +228,8 @@ impl<H: DataHost> Step<'_, H> {
             // A refusal takes precedence over the failure to store it.
             return result.and(Err(why.into()));
         }
+        // Only the decision of a rollback converts. A conversion is derived from files that still
+        // exist, and stays if the stored restart needs it.
         if (task.is_rollback || self.records.has_converted()) && !self.records.is_uncountable {
             delete_conversions(self.host, &self.records).await;
         }
@@ -248,7 +255,8 @@ fn restart_for(earlier: Option<Restart>, facts: &Facts, fence: Option<Fence>) ->
             fresh.accepted = earlier.accepted;
             fresh
         }
-        _ => fresh,
+        // The verified binary may have served since an earlier attempt, so the new count applies.
+        Some(_) | None => fresh,
     }
 }
 

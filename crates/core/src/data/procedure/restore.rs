@@ -6,20 +6,23 @@
 //! | 2. Copy the live files | The repeat uses the same copy |
 //! | 3. Store the restores as `unfinished` | No binary starts until they have completed |
 //! | 4. Replace the files, and clear `unfinished` | The next step repeats the restores |
-//! | 5. Delete a restored `--back-up-data` copy | `restores_backup` is still set, so the next step deletes it |
+//! | 5. Delete a restored `--back-up-data` copy | The phase is still `Replaced`, so the next step deletes it |
+//!
+//! Step 4 cancels a restore that `DataHost::allows_restore` forbids, so the database keeps its files.
 
 use super::copies::{delete_spare, retain_replaced};
 use super::start::Purpose;
 use super::step::Step;
-use crate::data::copy::CopyId;
+use crate::data::copy::{CopyId, CopyInfo};
 use crate::data::decision::{Restore, Start};
 use crate::data::host::{DataHost, Process};
 use crate::data::reasons::{Finding, Hold};
-use crate::data::records::{Pending, Restart};
+use crate::data::records::{Pending, Phase, Restart};
 use crate::data::task::DataTask;
 use crate::data::unknown::Unknown;
 
 impl<H: DataHost> Step<'_, H> {
+    /// Runs all five steps. The database must be stopped.
     pub(super) async fn save_and_restore(
         &mut self,
         mut restart: Restart,
@@ -43,7 +46,8 @@ impl<H: DataHost> Step<'_, H> {
             if restart.needs_origin_copy() {
                 restart.origin.copy = Some((copy.clone(), fence));
             }
-            // Files that the origin's copy supersedes are only of interest for a diagnosis.
+            // `saved` protects a copy from deletion. After a return to the origin, this one holds only
+            // what an unverified binary did without clients, so it may go if the disk is full.
             if !start.returns_to_origin() {
                 restart.saved.push(copy.clone());
             }
@@ -53,6 +57,7 @@ impl<H: DataHost> Step<'_, H> {
             }
         }
         if start.restores_backup {
+            // That count includes the writes that are discarded on purpose.
             self.records.last_reading = None;
         }
         restart.record_start(start, self.host.fence());
@@ -61,6 +66,7 @@ impl<H: DataHost> Step<'_, H> {
         Ok(self.finish_restores().await?)
     }
 
+    /// Whether the start may lose stored records with consent. No copy holds the models in memory.
     fn may_discard_records(&self, task: &DataTask, start: &Start) -> bool {
         let in_memory = self.host.layout().in_memory;
         let accepts_stored_loss = !task.policy.accept_loss.is_subset(&in_memory);
@@ -91,57 +97,81 @@ impl<H: DataHost> Step<'_, H> {
 
     /// Runs the restores that were recorded and have not completed (steps 4 and 5).
     ///
-    /// On success, `unfinished` is empty and no longer delays a start. The phase stays as
-    /// `record_start` set it, even if the restores are abandoned: `Replaced` for a `--back-up-data`
-    /// copy, and otherwise `Unverified`.
+    /// On success, `unfinished` is empty and no longer delays a start:
+    ///
+    /// | The database | The restores | Phase with a `--back-up-data` copy | Otherwise |
+    /// |---|---|---|---|
+    /// | Is stopped | Are run | `Replaced` | `Unverified` |
+    /// | Runs, because an operator has lifted the start lock | Are abandoned | `HalfRestored` | `Unverified` |
     pub(super) async fn finish_restores(&mut self) -> Result<(), Unknown> {
         let is_due = |it: &Restart| !it.unfinished.is_empty() || it.restores_backup;
         let Some(mut restart) = self.records.restart.clone().filter(is_due) else {
             return Ok(());
         };
-        if matches!(self.host.process().await?, Process::Running(_)) {
-            abandon_unfinished(&mut restart);
+        if let Process::Stopped { .. } = self.host.process().await? {
+            for restore in std::mem::take(&mut restart.unfinished) {
+                if self.host.allows_restore(&restore.copy) {
+                    self.replace_files(&restore).await?;
+                } else if let Some(undo) = undo_of(&restore, &self.host.copies().await?) {
+                    self.replace_files(&undo).await?;
+                }
+            }
         } else {
-            self.run_unfinished(&mut restart).await?;
+            restart.abandon_restores();
         }
         self.records.restart = Some(restart.clone());
         self.store().await?;
-        self.delete_restored_backup(&restart).await
-    }
-
-    /// Replaces the files. On a full disk, it deletes the spare copies and tries once more.
-    async fn run_unfinished(&mut self, restart: &mut Restart) -> Result<(), Unknown> {
-        for restore in &restart.unfinished {
-            let (copy, models) = (&restore.copy, restore.models.as_ref());
-            match self.host.restore(copy, models).await {
-                Err(why)
-                    if why.is_disk_full() && delete_spare(self.host, &self.records).await? =>
-                {
-                    self.host.restore(copy, models).await?;
-                }
-                result => result?,
+        // The next rollback would otherwise restore the `--back-up-data` copy again.
+        if restart.phase() == Phase::Replaced {
+            for restore in &restart.restores {
+                self.host.delete(&restore.copy).await?;
             }
         }
-        restart.unfinished.clear();
         Ok(())
     }
 
-    /// Deletes a restored `--back-up-data` copy, or the next rollback would restore it again.
-    async fn delete_restored_backup(&mut self, restart: &Restart) -> Result<(), Unknown> {
-        for restore in restart.restores.iter().filter(|_| restart.restores_backup) {
-            self.host.delete(&restore.copy).await?;
+    /// On a full disk, deletes the spare copies and tries once more.
+    async fn replace_files(&mut self, restore: &Restore) -> Result<(), Unknown> {
+        let (copy, models) = (&restore.copy, restore.models.as_ref());
+        match self.host.restore(copy, models).await {
+            Err(why) if why.is_disk_full() && delete_spare(self.host, &self.records).await? => {
+                self.host.restore(copy, models).await
+            }
+            result => result,
         }
-        Ok(())
     }
 }
 
-/// Drops the restores, because an operator has lifted the start lock and started the database. Files
-/// must not change under a process.
-fn abandon_unfinished(restart: &mut Restart) {
-    // A half-restored `--back-up-data` copy must not count as restored, or step 5 would delete what a
-    // repeated rollback needs. `verify` keeps the node out of rotation until then.
-    if restart.restores_backup && !restart.unfinished.is_empty() {
-        restart.restores.clear();
+/// Returns what cancels a restore that the database does not allow. An earlier release of the daemon
+/// may have begun it, after saving the live files as `replaced-X`. Putting those back gives the
+/// database its whole log. Without that copy, no file was replaced.
+fn undo_of(restore: &Restore, copies: &[CopyInfo]) -> Option<Restore> {
+    let saved = copies.iter().find(|it| it.id == restore.copy.replaced())?;
+    Some(Restore::everything(&saved.id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::copy::CopyKind;
+
+    #[test]
+    fn cancelled_restore_puts_back_only_the_files_that_it_replaced() {
+        let source = CopyId::numbered(1);
+        for (id, is_restored) in [
+            (source.clone(), false),
+            (CopyId::numbered(2).replaced(), false),
+            (source.replaced(), true),
+        ] {
+            let expected = is_restored.then(|| Restore::everything(&id));
+            let copy = CopyInfo {
+                id,
+                kind: CopyKind::Replaced,
+                binary: None,
+                created_unix_ms: 0,
+                bytes: 0,
+            };
+            assert_eq!(undo_of(&Restore::everything(&source), &[copy]), expected);
+        }
     }
-    restart.unfinished.clear();
 }

@@ -15,7 +15,8 @@
 //! A repeat after a crash reuses the stored ID. `ensure_whole_copy` makes a `--back-up-data` copy
 //! that `save` did not.
 //!
-//! If the copy fails, so does the start, except in the two cases of `is_optional`.
+//! On a full disk, `delete_spare` first deletes the spare copies that this restart does not need.
+//! If the copy still fails, so does the start, except in the two cases of `is_optional`.
 
 use super::copies::{delete_spare, retain_replaced, whole_copy_of};
 use super::start::Purpose;
@@ -41,9 +42,10 @@ impl<H: DataHost> Step<'_, H> {
             return Ok(None);
         }
         let (writer, is_origin) = (restart.last_binary(), restart.needs_origin_copy());
+        // One copy serves as both the origin's and the `--back-up-data` copy if their files are the same.
         let backup_id = match purpose {
             Purpose::BackedUpUpdate(id, owner) if is_origin && owner == writer => Some(id),
-            _ => None,
+            Purpose::BackedUpUpdate(..) | Purpose::Rollback | Purpose::Other => None,
         };
         let id = match &pending.save {
             Some(id) => id.clone(),
@@ -84,6 +86,7 @@ impl<H: DataHost> Step<'_, H> {
             _ => backup_id.cloned(),
         };
         let copies = self.host.copies().await?;
+        // Numbers order the copies by age, so the next one exceeds all that are recorded or on disk.
         let numbers = copies.iter().filter_map(|copy| copy.id.number());
         self.records.last_copy = numbers.fold(self.records.last_copy, u64::max) + 1;
         let unused = name.filter(|id| copies.iter().all(|copy| copy.id != *id));

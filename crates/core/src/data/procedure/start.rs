@@ -41,17 +41,17 @@ pub enum Purpose<'a> {
     Other,
 }
 
-/// See the module's table.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// See the module's table. A case that keeps the decision holds it.
+#[derive(Debug)]
 enum Case {
     Unprotected,
     SameBinary,
     Undecided,
-    Uncheckable,
-    DiscardConfirmed,
+    Uncheckable(Pending),
+    DiscardConfirmed(Pending),
     UnseenRecords,
-    NoRestore,
-    StillFenced,
+    NoRestore(Pending),
+    StillFenced(Pending),
     FenceBroken,
 }
 
@@ -60,30 +60,24 @@ struct AfterStop {
     /// Data checks apply to this node. See `Records::is_checked`.
     is_checked: bool,
     fence: Option<Fence>,
+    /// See `has_saved_unseen_models`.
     has_unseen_records: bool,
 }
 
 impl Case {
     fn of(restart: &Restart, binary: Digest, now: &AfterStop) -> Self {
         let by_operator = !restart.task.policy.recovery;
-        match restart.pending_for(binary) {
+        match restart.pending_for(binary).cloned() {
             None if !now.is_checked => Self::Unprotected,
             None if restart.last_binary() == binary => Self::SameBinary,
             None => Self::Undecided,
-            Some(_) if !now.is_checked => Self::Uncheckable,
-            Some(it) if it.start.restores_backup && by_operator => Self::DiscardConfirmed,
+            Some(it) if !now.is_checked => Self::Uncheckable(it),
+            Some(it) if it.start.restores_backup && by_operator => Self::DiscardConfirmed(it),
             Some(_) if now.has_unseen_records => Self::UnseenRecords,
-            Some(it) if it.start.restores.is_empty() => Self::NoRestore,
-            Some(it) if is_unbroken(it.fence.as_ref(), now.fence.as_ref()) => Self::StillFenced,
+            Some(it) if it.start.restores.is_empty() => Self::NoRestore(it),
+            Some(it) if is_unbroken(it.fence.as_ref(), now.fence.as_ref()) => Self::StillFenced(it),
             Some(_) => Self::FenceBroken,
         }
-    }
-
-    const fn keeps_decision(self) -> bool {
-        matches!(
-            self,
-            Self::Uncheckable | Self::DiscardConfirmed | Self::NoRestore | Self::StillFenced
-        )
     }
 }
 
@@ -105,6 +99,7 @@ pub async fn before_start(
             records.plan_whole_restore(&task, &copy);
         }
     }
+    // A host can also change the binary without `protect`, when it recovers without a plan.
     let changes_binary = records.is_checked() && records.writer != Some(binary);
     let mut step = Step { host, records };
     if step.records.restart.is_some() || changes_binary {
@@ -141,40 +136,42 @@ impl<H: DataHost> Step<'_, H> {
             let origin = Origin::uncounted(self.records.writer.unwrap_or(binary));
             Restart::new(origin, DataTask::recovery(binary))
         });
-        let earlier = restart.pending_for(binary).cloned();
+        let earlier = restart.pending_for(binary);
         let now = AfterStop {
             is_checked: self.records.is_checked(),
             fence: self.host.fence(),
             has_unseen_records: earlier.is_some()
                 && has_saved_unseen_models(self.host, &restart).await?,
         };
-        let pending = match (Case::of(&restart, binary, &now), earlier) {
-            (Case::Unprotected, _) => return Ok(()),
-            (Case::SameBinary, _) => {
-                (restart.pending, restart.started) = (None, Some(binary));
+        let pending = match Case::of(&restart, binary, &now) {
+            Case::Unprotected => return Ok(()),
+            Case::SameBinary => {
+                restart.record_same_binary_start();
                 self.records.restart = Some(restart);
                 return Ok(self.store().await?);
             }
-            // `Uncheckable`, `DiscardConfirmed`, `NoRestore` and `StillFenced`.
-            (case, Some(kept)) if case.keeps_decision() => {
+            Case::Uncheckable(kept)
+            | Case::DiscardConfirmed(kept)
+            | Case::NoRestore(kept)
+            | Case::StillFenced(kept) => {
                 let task = &restart.task;
                 let checked = self.check_after_stop(task, process, kept.start).await;
                 let mut start = self.record_refusal(task, checked).await?;
+                // `verify` reports what the check has found. A repeat after a crash finds it again.
                 start.findings.retain(|it| !restart.findings.contains(it));
                 restart.findings.append(&mut start.findings);
                 Pending { start, ..kept }
             }
-            // `Undecided`, `UnseenRecords` and `FenceBroken`: no decision covers the current files.
-            (_, outdated) => {
+            Case::Undecided | Case::UnseenRecords | Case::FenceBroken => {
+                // An interrupted run of this step may already have made its copy.
+                let save = earlier.and_then(|outdated| outdated.save.clone());
                 // Consent that was given for another binary does not apply.
                 if restart.task.target != binary {
                     restart.task = DataTask::recovery(binary);
                 }
-                Pending {
-                    start: self.decide_again(&restart.task, process).await?,
-                    fence: now.fence,
-                    save: outdated.and_then(|outdated| outdated.save),
-                }
+                let start = self.decide_again(&restart.task, process).await?;
+                let fence = now.fence;
+                Pending { start, fence, save }
             }
         };
         self.save_and_restore(restart, pending, purpose).await
@@ -185,7 +182,9 @@ impl<H: DataHost> Step<'_, H> {
         let decided = answer(self.host, facts, decide).await;
         let decided = decided.map(|(start, _)| start);
         let mut start = self.record_refusal(task, decided).await?;
-        // What was accepted has been reported with the first decision.
+        // Findings are only notes for the operator: a loss without consent was refused above. `protect`
+        // has returned the notes of a planned task, so these would repeat them with other figures.
+        // `verify` still reports the restored models and any count that is lower than expected.
         start.findings.clear();
         Ok(start)
     }
@@ -210,7 +209,10 @@ pub async fn abandon(host: &mut impl DataHost) -> Result<(), Unknown> {
     if records.restart.is_none() && records.writer.is_none() {
         return Ok(());
     }
-    (records.restart, records.writer, records.last_reading) = (None, None, None);
+    records.restart = None;
+    // The backup must not be compared with the data that it replaces.
+    records.writer = None;
+    records.last_reading = None;
     host.store(&records).await
 }
 
@@ -229,30 +231,18 @@ mod tests {
             ..Start::default()
         };
         let fence = || Fence("fence".to_owned());
-        for (start, binary, conditions, expected, is_kept) in [
-            (None, old, "unchecked", Case::Unprotected, false),
-            (None, new, "", Case::SameBinary, false),
-            (Some(&restore), new, "fenced", Case::SameBinary, false),
-            (None, old, "fenced", Case::Undecided, false),
-            (Some(&whole), old, "unchecked", Case::Uncheckable, true),
-            (
-                Some(&whole),
-                old,
-                "operator unseen",
-                Case::DiscardConfirmed,
-                true,
-            ),
-            (
-                Some(&plain),
-                old,
-                "fenced unseen",
-                Case::UnseenRecords,
-                false,
-            ),
-            (Some(&plain), old, "", Case::NoRestore, true),
-            (Some(&restore), old, "fenced", Case::StillFenced, true),
-            (Some(&restore), old, "operator", Case::FenceBroken, false),
-            (Some(&whole), old, "", Case::FenceBroken, false),
+        for (start, binary, conditions, expected) in [
+            (None, old, "unchecked", "Unprotected"),
+            (None, new, "", "SameBinary"),
+            (Some(&restore), new, "fenced", "SameBinary"),
+            (None, old, "fenced", "Undecided"),
+            (Some(&whole), old, "unchecked", "Uncheckable"),
+            (Some(&whole), old, "operator unseen", "DiscardConfirmed"),
+            (Some(&plain), old, "fenced unseen", "UnseenRecords"),
+            (Some(&plain), old, "", "NoRestore"),
+            (Some(&restore), old, "fenced", "StillFenced"),
+            (Some(&restore), old, "operator", "FenceBroken"),
+            (Some(&whole), old, "", "FenceBroken"),
         ] {
             let mut restart = Restart::new(Origin::uncounted(new), DataTask::recovery(old));
             restart.task.policy.recovery = !conditions.contains("operator");
@@ -267,7 +257,7 @@ mod tests {
                 has_unseen_records: conditions.contains("unseen"),
             };
             let case = Case::of(&restart, binary, &now);
-            assert_eq!((case, case.keeps_decision()), (expected, is_kept));
+            assert!(format!("{case:?}").starts_with(expected), "{case:?}");
         }
     }
 }

@@ -65,7 +65,7 @@ async fn try_verify(host: &mut impl DataHost) -> Result<Verdict, Unknown> {
         return Err(Unknown::NoResponse { detail });
     };
     // Passing would put a mix of files into rotation, and expire the copy that repairs it.
-    if restart.is_half_restored() {
+    if restart.phase() == Phase::HalfRestored {
         let why = "it was started during the restore of its data directory; repeat the rollback";
         return Err(Unknown::unavailable(why));
     }
