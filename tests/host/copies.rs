@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::copy::{CopyId, CopyKind};
-use aegis_updates_host::copies::{DataDir, OwnFiles, SavedFiles, Store, StoreNote, store_paths};
+use aegis_updates_host::copies::{
+    Change, DataDir, OwnFiles, SavedFiles, Store, StoreNote, store_paths,
+};
 use aegis_updates_testbed::support::prerequisites::require_root;
 
 const NOBODY: u32 = 65534;
@@ -107,7 +109,7 @@ fn restore_replaces_a_new_link_and_leaves_its_target_alone() {
         fixture.write("other/keep", "other");
         let saved = fixture.copy();
         fixture.link(entry, target);
-        fixture.data().restore(&saved, &|_| true).unwrap();
+        fixture.data().restore(&saved, &|_, _| true).unwrap();
         for directory in ["private", "other"] {
             assert_eq!(fixture.path(directory).read_dir().unwrap().count(), 1);
             assert_eq!(
@@ -133,7 +135,7 @@ fn files_that_the_user_cannot_read_are_neither_copied_nor_removed() {
     fs::set_permissions(fixture.path("data/foreign"), Permissions::from_mode(0o600)).unwrap();
     let saved = fixture.copy();
     assert!(fixture.path("copy/stolen").is_symlink() && !fixture.path("copy/foreign").exists());
-    fixture.data().restore(&saved, &|_| true).unwrap();
+    fixture.data().restore(&saved, &|_, _| true).unwrap();
     assert_eq!(fixture.read("data/foreign").unwrap(), "root's");
 
     // The data directory itself may be replaced with a link.
@@ -152,7 +154,7 @@ fn linked_directory_is_copied_and_restored_through_its_link() {
     fixture.write("disk/a", "new");
     fixture.write("disk/b", "new");
     fs::remove_file(fixture.path("data/documents")).unwrap();
-    fixture.data().restore(&saved, &|_| true).unwrap();
+    fixture.data().restore(&saved, &|_, _| true).unwrap();
     assert!(fixture.path("data/documents").is_symlink());
     assert_eq!(fixture.read("disk/a").unwrap(), "old");
     assert_eq!(fixture.read("disk/b"), None);
@@ -168,7 +170,7 @@ fn restore_changes_only_the_selected_paths_and_keeps_modes() {
     assert!(!fixture.path("copy/backups").exists());
     fs::remove_dir_all(fixture.path("data/documents")).unwrap();
     fixture.write("data/keys", "new");
-    let is_document = |path: &Path| path.starts_with("documents");
+    let is_document = |path: &Path, _: Change| path.starts_with("documents");
     fixture.data().restore(&saved, &is_document).unwrap();
     assert_eq!(document.metadata().unwrap().mode() & 0o777, 0o640);
     let differences = fixture.data().differences(&saved).unwrap();
@@ -176,7 +178,7 @@ fn restore_changes_only_the_selected_paths_and_keeps_modes() {
 
     // A copy that no longer exists must not look like an empty one.
     fs::remove_dir_all(&saved.directory).unwrap();
-    assert!(fixture.data().restore(&saved, &|_| true).is_err());
+    assert!(fixture.data().restore(&saved, &|_, _| true).is_err());
     assert_eq!(fixture.read("data/keys").unwrap(), "new");
 }
 
@@ -297,7 +299,7 @@ fn binary_and_its_companions_are_neither_copied_nor_restored() {
         }
         let own = OwnFiles::new(&fixture.path("data"), [&*fixture.path(&binary)]);
         let data = fixture.data().without(own);
-        data.restore(&saved, &|_| true).unwrap();
+        data.restore(&saved, &|_, _| true).unwrap();
         let contents =
             [binary, lock, prepared, settings].map(|it| fixture.read(&it).unwrap_or_default());
         assert_eq!(contents, ["new", "", "new", "old"]);
@@ -334,7 +336,42 @@ fn copies_of_stored_format_2_are_listed_and_restored() {
         assert!(copies.iter().any(|copy| (copy.kind, copy.binary) == label));
     }
     let saved = store.files_of(&id(&binary.to_string())).unwrap();
-    data.restore(&saved, &|path| path.starts_with("keys"))
+    data.restore(&saved, &|path, _| path.starts_with("keys"))
         .unwrap();
     assert_eq!(fixture.read("data/keys").unwrap(), "saved");
+}
+
+#[test]
+fn restore_tells_the_selector_what_each_change_would_remove() {
+    let fixture = Fixture::new();
+    let saved = fixture.copy();
+    fs::remove_file(fixture.path("data/keys")).unwrap();
+    for name in ["data/keys/a", "data/documents/a", "data/documents/b"] {
+        fixture.write(name, "new");
+    }
+    fixture.link("data/linked", "data/documents");
+    let changes = std::cell::RefCell::new(Vec::new());
+    let decline = |path: &Path, change: Change| {
+        changes.borrow_mut().push((path.to_owned(), change));
+        false
+    };
+    fixture.data().restore(&saved, &decline).unwrap();
+    let expected = [
+        (PathBuf::from("linked"), Change::RemoveDirectory),
+        (PathBuf::from("documents/b"), Change::RemoveFile),
+        (PathBuf::from("documents/a"), Change::Write),
+        (PathBuf::from("keys"), Change::RemoveDirectory),
+    ];
+    assert_eq!(changes.into_inner(), expected);
+}
+
+#[test]
+fn unreadable_copy_is_not_a_missing_one() {
+    let fixture = Fixture::new();
+    // Not even root can read a link to itself.
+    symlink("c-2", fixture.save("c-1").join("c-2")).unwrap();
+    let store = fixture.store();
+    let error = store.files_of(&id("c-2")).map(drop).unwrap_err();
+    assert!(!error.is_not_found());
+    assert!(store.delete(&id("c-2")).is_err());
 }

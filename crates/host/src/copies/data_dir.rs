@@ -351,6 +351,12 @@ pub(super) fn is_absent(error: &io::Error) -> bool {
         || error.raw_os_error() == Some(rustix::io::Errno::LOOP.raw_os_error())
 }
 
+/// Whether `path` is known not to exist. Unlike `!path.exists()`, it is false if the lookup fails.
+pub(crate) fn is_missing(path: &Path) -> bool {
+    let found = fs::metadata(path).map_err(|error| error.kind());
+    matches!(found, Err(ErrorKind::NotFound | ErrorKind::NotADirectory))
+}
+
 fn check_access(path: &Path, access: Access) -> io::Result<()> {
     Ok(rustix::fs::accessat(CWD, path, access, AtFlags::EACCESS)?)
 }

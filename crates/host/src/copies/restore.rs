@@ -26,8 +26,21 @@ pub struct SavedFiles {
     pub links: Option<Links>,
 }
 
-/// Selects the paths to restore.
-type Selector<'a> = &'a dyn Fn(&Path) -> bool;
+/// What it takes to make a live path equal to the copy. The walk derives it from what it has read on
+/// both sides, and fails if it cannot list a directory or tell an entry's type.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Change {
+    /// Writes the copy's version, in place of any live file or link.
+    Write,
+    /// Removes a file or link that the copy lacks.
+    RemoveFile,
+    /// Removes a directory, or a link to one, where the copy has a file, a link or nothing.
+    RemoveDirectory,
+}
+
+/// Selects the changes to make.
+type Selector<'a> = &'a dyn Fn(&Path, Change) -> bool;
 
 struct Walk<'a> {
     live: &'a DataDir,
@@ -41,7 +54,7 @@ struct Walk<'a> {
 impl DataDir {
     /// Returns the paths at which the data differs from the copy.
     pub fn differences(&self, saved: &SavedFiles) -> Result<Vec<PathBuf>, Error> {
-        self.walk(saved, &|_| false)
+        self.walk(saved, &|_, _| false)
     }
 
     /// Makes the paths that `restores` selects equal to those in the copy, durably.
@@ -68,10 +81,18 @@ impl DataDir {
 }
 
 impl Walk<'_> {
-    /// Records a difference, and returns whether to remove it.
-    fn differs(&mut self, entry: &Path) -> bool {
+    /// Records a difference, and returns whether to make the change that ends it.
+    fn differs(&mut self, entry: &Path, change: Change) -> bool {
         self.differences.push(entry.to_owned());
-        (self.restores)(entry)
+        (self.restores)(entry, change)
+    }
+
+    /// Returns the change that puts a saved file or link at `entry`.
+    fn change_to_file(&self, entry: &Path) -> Result<Change, Error> {
+        match self.live.inspect(entry)? {
+            Some(live) if live.is_dir() => Ok(Change::RemoveDirectory),
+            Some(_) | None => Ok(Change::Write),
+        }
     }
 
     fn visit_children(&mut self, entry: &Path, is_saved: bool, is_live: bool) -> Result<(), Error> {
@@ -94,19 +115,23 @@ impl Walk<'_> {
     /// Handles an entry that the copy lacks. A link is removed without touching its target.
     fn visit_surplus(&mut self, entry: &Path) -> Result<(), Error> {
         let is_link = self.live.link_target(entry)?.is_some();
-        match self.live.inspect(entry)? {
+        let change = match self.live.inspect(entry)? {
             Some(metadata) if metadata.is_dir() && !is_link => {
                 self.visit_children(entry, false, true)?;
-                if (self.restores)(entry) {
+                if (self.restores)(entry, Change::RemoveDirectory) {
                     // It may be a mount point, or hold another user's files.
                     let _ = self.live.run("remove", entry, |path| fs::remove_dir(path));
                 }
-                Ok(())
+                return Ok(());
             }
-            None if !is_link => Ok(()),
-            _ if self.differs(entry) => self.live.run("remove", entry, remove),
-            _ => Ok(()),
+            None if !is_link => return Ok(()),
+            Some(target) if target.is_dir() => Change::RemoveDirectory,
+            Some(_) | None => Change::RemoveFile,
+        };
+        if self.differs(entry, change) {
+            self.live.run("remove", entry, remove)?;
         }
+        Ok(())
     }
 
     fn visit_saved(&mut self, entry: &Path) -> Result<(), Error> {
@@ -124,7 +149,11 @@ impl Walk<'_> {
             None => None,
         };
         if link != live_link {
-            if !self.differs(entry) {
+            let change = match saved.is_dir() {
+                true => Change::Write,
+                false => self.change_to_file(entry)?,
+            };
+            if !self.differs(entry, change) {
                 return Ok(());
             }
             self.live.run("replace", entry, |path| {
@@ -144,7 +173,7 @@ impl Walk<'_> {
 
     fn visit_directory(&mut self, entry: &Path, is_live: bool, is_link: bool) -> Result<(), Error> {
         let saved = &self.saved.directory.join(entry);
-        let creates = !is_live && self.differs(entry);
+        let creates = !is_live && self.differs(entry, Change::Write);
         if creates {
             let source = open_directory(saved).map_err(io_context("open", saved))?;
             self.live.run("create", entry, |path| {
@@ -166,7 +195,7 @@ impl Walk<'_> {
         } else {
             false
         };
-        if is_equal || !self.differs(entry) {
+        if is_equal || !self.differs(entry, self.change_to_file(entry)?) {
             return Ok(());
         }
         let target = self.live.run("create", entry, |path| {

@@ -19,7 +19,7 @@ use aegis_updates_core::data::copy::{CopyId, CopyInfo, CopyKind};
 use serde::{Deserialize, Serialize};
 
 use super::data_dir::{
-    Copied, DataDir, Links, copy_attributes, data_entries, open_directory, path_of,
+    Copied, DataDir, Links, copy_attributes, data_entries, is_missing, open_directory, path_of,
 };
 use super::placement::{Directory, Found, Placement};
 use super::restore::{SavedFiles, remove};
@@ -156,7 +156,7 @@ impl Store {
     /// Returns the restore of stored format 2 that `create` has to finish.
     pub(crate) fn unfinished_restore(&self) -> Option<PathBuf> {
         let directory = self.found.usable.iter().find(|it| it.is_format_2())?;
-        Some(path_of(&directory.handle).join(FORMAT_2_RESTORING)).filter(|it| it.exists())
+        Some(path_of(&directory.handle).join(FORMAT_2_RESTORING)).filter(|it| !is_missing(it))
     }
 
     fn finish_format_2_restore(&self, data: &DataDir) -> Result<(), Error> {
@@ -190,13 +190,19 @@ impl Store {
         Ok(copies)
     }
 
-    fn find(&self, id: &CopyId) -> Option<PathBuf> {
-        let mut paths = self.roots().map(|root| root.join(id.as_str()));
-        paths.find(|path| path.exists() && id.as_str() != SCRATCH)
+    /// Returns `None` only if the copy is known to be missing.
+    fn find(&self, id: &CopyId) -> Result<Option<PathBuf>, Error> {
+        for path in self.roots().map(|root| root.join(id.as_str())) {
+            let exists = path.try_exists().map_err(io_context("read", &path));
+            if exists.map_err(|error| self.named(error))? && id.as_str() != SCRATCH {
+                return Ok(Some(path));
+            }
+        }
+        Ok(None)
     }
 
     pub fn files_of(&self, id: &CopyId) -> Result<SavedFiles, Error> {
-        let directory = self.find(id).ok_or_else(|| self.not_found(id))?;
+        let directory = self.find(id)?.ok_or_else(|| self.not_found(id))?;
         let manifest: Option<Manifest> = json_file::read(&directory.join(MANIFEST))?;
         // A converted model goes wherever the live links lead.
         let manifest = manifest.filter(|it| it.kind != CopyKind::Converted);
@@ -213,7 +219,7 @@ impl Store {
         (kind, binary): (CopyKind, Option<Digest>),
         is_wanted: impl Fn() -> bool,
     ) -> Result<(), Error> {
-        if self.find(id).is_some() {
+        if self.find(id)?.is_some() {
             return Ok(());
         }
         self.with_scratch(|scratch| {
@@ -307,7 +313,7 @@ impl Store {
 
     /// Deletes a copy. It is renamed first, so that a crash cannot leave a part of it listed.
     pub fn delete(&self, id: &CopyId) -> Result<(), Error> {
-        if let Some(path) = self.find(id) {
+        if let Some(path) = self.find(id)? {
             self.with_scratch(|_| files::rename_durably(&path, &path.with_file_name(SCRATCH)))?;
         }
         self.remove_scratch()

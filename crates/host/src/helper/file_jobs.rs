@@ -8,18 +8,18 @@
 //! There is one exception. If a release with stored format 2 was interrupted in a restore, the first job
 //! that calls `Location::store`, even `List`, moves the remaining files into the data directory.
 //!
-//! For each path that differs from the copy, the first matching row applies:
+//! A restore changes only the selected paths that differ from the copy:
 //!
-//! | Path | `Action` |
-//! |---|---|
-//! | Outside the selected models | `Keep` |
-//! | In the copy, unless a file would replace a live directory | `Rewrite` |
-//! | Any other, if the copy is of the whole directory | `Remove` |
-//! | A collection's file, if the copy is a converted model | `Remove` |
-//! | Any other, if the copy is a converted model | `Keep` |
+//! | `Change` | From a copy of the whole directory | From a converted model |
+//! |---|---|---|
+//! | `Write` | Made | Made |
+//! | `RemoveFile` | Made | Made only for a collection's file |
+//! | `RemoveDirectory` | Made | Never made |
+//!
+//! An entry of the copy that cannot be read fails the restore. It never counts as missing.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
@@ -36,7 +36,7 @@ use super::other_files::Scope;
 use crate::adapter::Adapter;
 use crate::adapter::aegis::command_line::CommandLine;
 use crate::copies::room::wait_for_room;
-use crate::copies::{DataDir, OwnFiles, Store};
+use crate::copies::{Change, DataDir, OwnFiles, Store, is_missing};
 use crate::process::launch::Launch;
 use crate::storage::files;
 use crate::system::session::Owner;
@@ -66,9 +66,7 @@ pub enum FileJob {
     /// Lists the files that no model explains.
     OtherFiles(Files),
     /// Fails unless this many copies fit on the disk.
-    CheckRoom {
-        copies: u64,
-    },
+    CheckRoom { copies: u64 },
     /// Copies the live data. An existing copy with this ID is never overwritten.
     Save {
         id: CopyId,
@@ -83,6 +81,7 @@ pub enum FileJob {
         /// Names of models, or `./ENTRY` for files that no model explains. `None` selects everything.
         models: Option<BTreeSet<String>>,
     },
+    /// Deletes a copy for good. A missing copy is no error, so the job can be repeated.
     Delete(CopyId),
     /// Removes what an interrupted trial or copy left in the store.
     RemoveScratch,
@@ -160,8 +159,10 @@ impl FileJob {
             Self::Survey => false,
             Self::List => match Store::open(data_dir) {
                 Ok(store) => store.unfinished_restore().is_some(),
-                Err(_) => data_dir.exists(),
+                // A store that cannot be read may have such a restore.
+                Err(_) => !is_missing(data_dir),
             },
+            // Every other job may open the store for changes.
             _ => true,
         }
     }
@@ -175,7 +176,7 @@ impl FileJob {
         is_wanted: impl Fn() -> bool,
     ) -> Result<Value, Unknown> {
         // A database that has never run has no directory.
-        if matches!(self, Self::List) && !location.path.exists() {
+        if matches!(self, Self::List) && is_missing(&location.path) {
             return Ok(json!([]));
         }
         let data = location.open()?;
@@ -204,7 +205,8 @@ impl FileJob {
             }
             Self::Save { id, kind, binary } => {
                 let store = store()?;
-                // A repeated job finds its copy, and needs no more room.
+                // A repeated job finds its copy, and needs no more room. After any error here,
+                // `save` still looks for the copy itself, and never overwrites it.
                 if store.files_of(id).is_err() {
                     wait_for_room(&data, &store, 1, &is_wanted)?;
                 }
@@ -249,56 +251,25 @@ fn restore(
     // `saved` is reached through the store's handle, which must stay open.
     let store = location.store(data)?;
     let saved = store.files_of(copy)?;
-    let may_change = |path: &Path| {
-        if !is_selected(path) {
-            return false;
-        }
-        let in_copy = match fs::symlink_metadata(saved.directory.join(path)) {
-            Ok(metadata) if metadata.is_dir() => InCopy::Directory,
-            Ok(_) => InCopy::File,
-            Err(_) => InCopy::Missing,
-        };
-        let is_live_dir = || matches!(data.inspect(path), Ok(Some(it)) if it.is_dir());
-        let action = action(copy, path, in_copy, is_live_dir);
-        if action == Action::Remove {
+    let may_change = |path: &Path, change: Change| {
+        let is_made = is_selected(path) && is_allowed(copy, path, change);
+        if is_made && change != Change::Write {
             location.note_removal(path);
         }
-        action != Action::Keep
+        is_made
     };
     Ok(data.restore(&saved, &may_change)?)
 }
 
-/// What a copy has at a path.
-enum InCopy {
-    Directory,
-    /// A file or a link.
-    File,
-    /// An unreadable copy does not lead to a removal: `DataDir::restore` lists and reads the copy's
-    /// entries itself, and fails if it cannot.
-    Missing,
-}
-
-/// What a restore does with a live path that differs from the copy.
-#[derive(Debug, PartialEq, Eq)]
-enum Action {
-    Keep,
-    /// Writes the copy's version.
-    Rewrite,
-    /// Removes what the copy has no version of, and notes the path for the operator.
-    Remove,
-}
-
-/// Chooses the action for a selected path. A converted copy is an export of collections, each in
-/// `MODEL/NAME.json`, so the absence of anything else from it is no reason to remove that.
-fn action(copy: &CopyId, path: &Path, in_copy: InCopy, is_live_dir: impl Fn() -> bool) -> Action {
+/// Whether `copy` justifies this change to a selected path. A converted copy is an export of collections,
+/// each in `MODEL/NAME.json`, so the absence of anything else from it is no reason to remove that.
+fn is_allowed(copy: &CopyId, path: &Path, change: Change) -> bool {
     let is_json = path.extension().is_some_and(|it| it == "json");
     let names_collection = is_json && path.components().count() == 2;
-    match in_copy {
-        InCopy::Directory => Action::Rewrite,
-        InCopy::File if !is_live_dir() => Action::Rewrite,
-        _ if !copy.is_converted() => Action::Remove,
-        _ if names_collection && !is_live_dir() => Action::Remove,
-        _ => Action::Keep,
+    match change {
+        Change::Write => true,
+        Change::RemoveFile => !copy.is_converted() || names_collection,
+        Change::RemoveDirectory => !copy.is_converted(),
     }
 }
 
@@ -313,7 +284,6 @@ pub(crate) fn model_of<'a>(model_files: &'a BTreeMap<String, Vec<String>>, path:
 mod tests {
     use std::os::unix::fs::DirBuilderExt;
 
-    use super::Action::{Keep, Remove, Rewrite};
     use super::*;
 
     #[test]
@@ -321,7 +291,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let data_dir = directory.path().join("data");
         assert!(!FileJob::List.needs_lock(&data_dir));
-        let mut private = fs::DirBuilder::new();
+        let mut private = std::fs::DirBuilder::new();
         private.recursive(true).mode(0o700);
         let store = data_dir.join(".aegis-updates");
         private.create(&store).unwrap();
@@ -335,20 +305,16 @@ mod tests {
     fn restore_of_a_converted_copy_removes_only_collections() {
         let whole: CopyId = "c-1".parse().unwrap();
         let converted = CopyId::converted(1);
-        for (copy, path, in_copy, is_live_dir, expected) in [
-            (&whole, "docs", InCopy::Directory, false, Rewrite),
-            (&whole, "docs/a.json", InCopy::File, false, Rewrite),
-            (&whole, "docs/a.json", InCopy::File, true, Remove),
-            (&whole, "docs/a.txt", InCopy::Missing, false, Remove),
-            (&converted, "docs/a.json", InCopy::File, false, Rewrite),
-            (&converted, "docs/a.json", InCopy::File, true, Keep),
-            (&converted, "docs/a.json", InCopy::Missing, false, Remove),
-            (&converted, "docs/a.json", InCopy::Missing, true, Keep),
-            (&converted, "docs/a.txt", InCopy::Missing, false, Keep),
-            (&converted, "docs/old/a.json", InCopy::Missing, false, Keep),
+        for (path, change, expected) in [
+            ("docs/a.json", Change::Write, true),
+            ("docs/a.json", Change::RemoveFile, true),
+            ("docs/a.json", Change::RemoveDirectory, false),
+            ("docs/a.txt", Change::RemoveFile, false),
+            ("docs/old/a.json", Change::RemoveFile, false),
         ] {
-            let actual = action(copy, Path::new(path), in_copy, || is_live_dir);
-            assert_eq!(actual, expected, "{copy} {path} {is_live_dir}");
+            assert!(is_allowed(&whole, Path::new(path), change));
+            let actual = is_allowed(&converted, Path::new(path), change);
+            assert_eq!(actual, expected, "{path} {change:?}");
         }
     }
 }

@@ -26,6 +26,7 @@ use aegis_updates_core::data::replication::Report;
 use aegis_updates_core::data::unknown::Unknown;
 use rustix::fs::{FlockOperation, flock};
 
+use crate::copies::is_missing;
 use crate::process::ProcessIdentity;
 use crate::storage::files::{Error, io_context};
 use crate::storage::{files, json_file};
@@ -142,6 +143,11 @@ impl Control {
         self.directory.join(flag.name()).exists()
     }
 
+    /// A flag that cannot be read is neither set (`has`) nor clear.
+    fn is_clear(&self, flag: Flag) -> bool {
+        is_missing(&self.directory.join(flag.name()))
+    }
+
     /// Records that this listener's rules are in place. A symbolic link is atomic, and needs no free
     /// block.
     pub(super) fn announce(&self) -> Result<(), Error> {
@@ -186,7 +192,7 @@ impl Control {
 
     /// Whether the fence cut a request that the database was not seen to finish.
     pub fn has_running_request(&self) -> bool {
-        self.has(Flag::Cut)
+        !self.is_clear(Flag::Cut)
     }
 
     pub fn is_running(&self) -> bool {
@@ -208,10 +214,15 @@ impl Control {
     /// Whether the listener has replayed every write, and clients can connect again.
     pub fn is_finished(&self) -> bool {
         let is_open = !self.is_running() || self.has(Flag::Open);
-        is_open && !self.has(Flag::Active) && self.pending_count() == 0
+        is_open && self.is_clear(Flag::Active) && self.is_queue_empty()
     }
 
-    /// Returns the number of stored statements that have not been replayed.
+    fn is_queue_empty(&self) -> bool {
+        let queue = self.queue_directory();
+        is_missing(&queue) || files::entries(&queue).is_ok_and(|it| it.is_empty())
+    }
+
+    /// Returns the number of stored statements that have not been replayed, for a message.
     pub(crate) fn pending_count(&self) -> usize {
         fs::read_dir(self.queue_directory()).map_or(0, Iterator::count)
     }
@@ -297,4 +308,22 @@ impl Control {
 /// Converts an error for the daemon. Unlike `Unknown::from`, it does not single out a full disk.
 fn failed(error: Error) -> Unknown {
     Unknown::failed(format!("{error}: {}", error.source))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreadable_queue_or_flag_is_not_a_finished_replay() {
+        for name in ["queue", "active"] {
+            let directory = tempfile::tempdir().unwrap();
+            let control = Control::new(directory.path());
+            control.release().unwrap();
+            assert!(control.is_finished());
+            // Not even root can read a link to itself.
+            std::os::unix::fs::symlink(name, control.directory.join(name)).unwrap();
+            assert!(!control.is_finished(), "{name}");
+        }
+    }
 }
