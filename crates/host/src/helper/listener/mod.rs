@@ -145,16 +145,10 @@ struct Listener {
 /// | `rules.mode()` | `queue` | `Flag::Open` | `Flag::Active` |
 /// |---|---|---|---|
 /// | `Standby` | `None` | Set | Clear |
-/// | `Diverting`, `Closing`, `Fenced` | `Some`, possibly empty | Clear | Set, except as below |
-/// | `Off`, which is final | `None` | As before | As before |
+/// | `Diverting`, `Closing`, `Fenced` | `Some`, possibly empty | Clear | Set |
+/// | `Off`, which is final | `None` | Set, or clear after `Step::Abandon` | Clear |
 ///
 /// Until `Off`, only `stand_by` relaxes the mode, and only with an empty queue.
-///
-/// The lock does not cover the daemon's switches. If `finish_replay` finds a new hold, it leaves
-/// `Active` clear but keeps the mode and the queue, so writes are still stored. The main loop then
-/// serves that hold, which sets `Active` again. If the hold is released before the loop sees it,
-/// `next_step` finds an ordinary unfinished replay, which ends in another `finish_replay`. Meanwhile
-/// `Open` is clear, so the daemon does not take the replay for finished.
 struct State {
     control: Control,
     rules: Rules,
@@ -176,35 +170,52 @@ impl State {
         self.divert(Mode::Diverting).await
     }
 
-    /// Stores every replicated write from now on, in `mode` or a stricter one that is in effect.
-    async fn divert(&mut self, mode: Mode) -> Result<()> {
+    /// Stores every replicated write from now on, and tightens the rules to `at_least`.
+    async fn divert(&mut self, at_least: Mode) -> Result<()> {
         self.control.set(Flag::Open, false)?;
         if self.queue.is_none() {
             let open = || Queue::open(self.control.clone(), STORE_BYTES_MAX);
             self.queue = Some(block_in_place(open)?);
         }
-        self.rules.set(mode.max(self.rules.mode())).await?;
-        Ok(self.control.set(Flag::Active, true)?)
-    }
-
-    /// Returns to `Standby` after the last delivery, unless the daemon holds the listener again.
-    ///
-    /// This side clears `Active` and then reads the release, while the daemon withdraws the release and
-    /// then reads `Active`. At least one of them therefore sees the other's change.
-    async fn finish_replay(&mut self, lease: &Lease) -> Result<()> {
-        self.control.set(Flag::Active, false)?;
-        if lease.is_released() {
-            self.stand_by().await?;
+        // Stricter rules stay. Otherwise, storing a peer's write while `Fenced` would let clients in.
+        let is_too_lax = self.rules.mode() < at_least;
+        if is_too_lax {
+            self.rules.set(at_least).await?;
         }
-        Ok(())
+        Ok(self.control.set(Flag::Active, true)?)
     }
 
     /// Lets peers and clients reach the database. The queue must be empty.
     async fn stand_by(&mut self) -> Result<()> {
         self.rules.set(Mode::Standby).await?;
-        (self.queue, self.is_overtaking) = (None, false);
+        self.queue = None;
+        self.is_overtaking = false;
         Ok(self.control.set(Flag::Open, true)?)
     }
+}
+
+/// What the listener finds once it has delivered every stored write.
+#[derive(Debug, PartialEq, Eq)]
+enum Replayed {
+    /// It returns to `Standby`.
+    Released,
+    /// The daemon has begun another hold, and may be about to stop the database. The phase and the empty
+    /// queue stay, so writes are still stored, and another replay follows that hold.
+    HeldAgain,
+}
+
+/// Clears `Flag::Active`, unless the daemon holds the listener again.
+///
+/// No lock covers both processes. This side clears `Active` and then reads the release, while the daemon
+/// withdraws the release and then waits for `Active`. At least one therefore sees the other's change,
+/// and the daemon never relies on a diversion that is about to end.
+fn finish_replay(control: &Control, lease: &Lease) -> Result<Replayed> {
+    control.set(Flag::Active, false)?;
+    if lease.is_released() {
+        return Ok(Replayed::Released);
+    }
+    control.set(Flag::Active, true)?;
+    Ok(Replayed::HeldAgain)
 }
 
 /// What the listener does next, outside a hold.
@@ -364,6 +375,7 @@ impl Listener {
     /// this hold's fence from an earlier one.
     async fn hold(&self, fence_number: u64) -> Result<()> {
         let mut state = self.state.lock().await;
+        // A stalled replay may have let writes pass, but none may reach the database during a hold.
         state.is_overtaking = false;
         if self.settings.refuses_clients {
             state.divert(Mode::Closing).await?;
@@ -423,6 +435,7 @@ impl Listener {
         while is_up {
             let mut guard = self.state.lock().await;
             let state = &mut *guard;
+            // A new hold stops the replay between two deliveries. The remaining writes stay stored.
             let Some(queue) = state.queue.as_mut().filter(|_| self.lease.is_released()) else {
                 return Ok(());
             };
@@ -431,11 +444,15 @@ impl Listener {
                 block_in_place(|| queue.note_reordering())?;
             }
             let Some(statement) = block_in_place(|| queue.begin_delivery())? else {
-                return state.finish_replay(&self.lease).await;
+                return match finish_replay(&self.control, &self.lease)? {
+                    Replayed::Released => state.stand_by().await,
+                    Replayed::HeldAgain => Ok(()),
+                };
             };
             // Peers can store further writes during the delivery.
             drop(guard);
             let delivery = self.upstream.deliver(statement).await;
+            // Only these two show that the database handles statements. The main loop retries later.
             is_up = matches!(delivery, Delivery::Applied | Delivery::Rejected);
             if let Some(queue) = self.state.lock().await.queue.as_mut() {
                 block_in_place(|| queue.finish_delivery(delivery))?;
@@ -479,5 +496,22 @@ mod step_tests {
             let now = start + Duration::from_secs(seconds);
             assert_eq!(progress.detect_stall(now, length), expected, "{case}");
         }
+    }
+
+    #[test]
+    fn listener_that_is_held_again_stays_active() {
+        let directory = tempfile::tempdir().unwrap();
+        let control = Control::new(directory.path());
+        let lease = Lease::new(control.clone());
+        control.hold().unwrap();
+        control.set(Flag::Active, true).unwrap();
+        assert_eq!(
+            finish_replay(&control, &lease).unwrap(),
+            Replayed::HeldAgain
+        );
+        assert!(!control.is_finished());
+        control.release().unwrap();
+        assert_eq!(finish_replay(&control, &lease).unwrap(), Replayed::Released);
+        assert!(control.is_finished());
     }
 }
