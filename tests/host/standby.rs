@@ -63,3 +63,25 @@ async fn outage_is_no_loss_only_if_no_node_has_peers() {
         assert_eq!(daemon.watch_replication().await.unwrap().len(), losses);
     }
 }
+
+#[tokio::test]
+async fn report_that_cannot_be_cleared_is_counted_once() {
+    let (directory, port) = (tempfile::tempdir().unwrap(), Port::lease().unwrap());
+    let address = port.address();
+    let settings = json!({ "health": { "url": format!("http://{address}/") } });
+    let daemon = protector(directory.path(), &port, settings);
+    let listener = json!({ "database": address, "bind": "127.0.0.1", "peers": [] });
+    let record = json!({ "watched": { "listener": listener, "row_gaps": {} } });
+    let checks = &daemon.helper.directory;
+    // A directory in place of this flag cannot be removed as a file.
+    fs::create_dir_all(checks.join("writes/paused")).unwrap();
+    fs::write(checks.join("standby.json"), record.to_string()).unwrap();
+
+    for rejected in [2_u64, 2, 3] {
+        let report = json!({ "rejected": rejected });
+        fs::write(checks.join("writes/report.json"), report.to_string()).unwrap();
+        let losses = daemon.watch_replication().await.unwrap();
+        let counted: u64 = losses.iter().filter_map(|loss| loss.records).sum();
+        assert_eq!(counted, rejected);
+    }
+}

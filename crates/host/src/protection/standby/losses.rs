@@ -107,23 +107,46 @@ impl Standby<'_> {
         }
     }
 
-    /// Moves the report of a finished replay into the record.
+    /// Moves the report of a finished replay into the record. If the report cannot be cleared yet, the
+    /// next call adds only what is new.
     pub async fn collect_report(&mut self) -> Result<(), Unknown> {
         let control = self.protector.control();
         let report = control.report()?;
+        let collected = std::mem::replace(&mut self.cache.collected, report.clone());
         if report == Report::default() {
             return Ok(());
         }
-        let notes = report.notes(&control.skipped_directory().to_string_lossy());
-        self.note_unless_unreplicated(notes).await;
+        if report != collected {
+            let added = added_since(&collected, &report);
+            let notes = added.notes(&control.skipped_directory().to_string_lossy());
+            self.note_unless_unreplicated(notes).await;
+        }
         // On a full disk, the losses are still reported from memory.
         if !self.unreported.is_empty() {
             let _ = self.save().await;
         }
-        // The listener may have added to the report meanwhile.
-        if control.report() == Ok(report) {
-            control.clear_report()?;
+        // The listener may have added to the report meanwhile, or loaded it for another replay.
+        if control.is_finished() && control.report() == Ok(report) {
+            self.clear_report()?;
         }
         Ok(())
+    }
+
+    pub(super) fn clear_report(&mut self) -> Result<(), Unknown> {
+        self.protector.control().clear_report()?;
+        self.cache.collected = Report::default();
+        Ok(())
+    }
+}
+
+/// Returns `report` without the writes that `earlier` has counted. Its flags stay, because their events
+/// may have happened again.
+fn added_since(earlier: &Report, report: &Report) -> Report {
+    Report {
+        replayed: report.replayed.saturating_sub(earlier.replayed),
+        rejected: report.rejected.saturating_sub(earlier.rejected),
+        in_doubt: report.in_doubt.saturating_sub(earlier.in_doubt),
+        dropped: report.dropped.saturating_sub(earlier.dropped),
+        ..*report
     }
 }

@@ -169,13 +169,13 @@ impl Standby<'_> {
 
     /// Returns the coverage for `settings`. `earlier` is that of the watch in progress, if any.
     async fn new_coverage(
-        &self,
+        &mut self,
         earlier: Option<Coverage>,
         settings: &Settings,
     ) -> Result<Coverage, Unknown> {
         // Without a watch, a report is one that an earlier release has read and left behind.
         if earlier.is_none() {
-            self.protector.control().clear_report()?;
+            self.clear_report()?;
         }
         // Missed rows are measured against the gaps to the peers when the watch began.
         let row_gaps = match earlier.filter(|it| !it.listener.peers.is_empty()) {

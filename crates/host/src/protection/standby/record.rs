@@ -13,7 +13,7 @@ use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 
 use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::data::replication::{Note, Watch};
+use aegis_updates_core::data::replication::{Note, Report, Watch};
 use aegis_updates_core::data::status::LostData;
 use aegis_updates_core::data::unknown::Unknown;
 use serde::{Deserialize, Serialize};
@@ -60,6 +60,11 @@ pub struct Cache {
     pub(super) listener_respawned_at: Option<Instant>,
     /// The last pass found that the plan had ended, and that every stored write was delivered.
     pub(super) was_over: bool,
+    /// The listener's report as it was last added to the record, until that report is cleared.
+    ///
+    /// It is not stored, because after a crash a stale value would hide the next report's losses. A daemon
+    /// that is killed before it clears a report therefore counts that report again.
+    pub(super) collected: Report,
 }
 
 /// Exclusive access to the record. Dropping it publishes the unreported losses, but does not save.
