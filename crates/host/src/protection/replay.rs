@@ -59,7 +59,7 @@ impl Session<'_> {
         };
         let hold = async {
             if self.state.restart_coverage.is_none() {
-                let coverage = protector.start_standby(&settings).await?;
+                let coverage = self.start_standby(&settings).await?;
                 settings.clone_from(&coverage.listener);
                 self.state.restart_coverage = Some(coverage);
                 self.persist().await?;
@@ -136,7 +136,7 @@ impl Protector {
                 let Some(settings) = session.listener_settings(true).await? else {
                     return Ok(false);
                 };
-                self.start_standby(&settings).await?.listener
+                session.start_standby(&settings).await?.listener
             }
         };
         Ok(listener.refuses_clients && listener.clients_wait)

@@ -12,11 +12,12 @@
 //! Each pass over a watched node (`maintain`) tells the listener whether the plan wants it. It then
 //! takes the first row that applies. `is_idle` means that there is no hold and no write to deliver.
 //!
-//! | `Listener` | `is_idle` | Plan | Action |
+//! | Listener | `is_idle` | Plan | Action |
 //! |---|---|---|---|
-//! | `Exited` or `NeverRan` | Yes | None | End the watch, unless a step or a restart is in progress |
-//! | `Exited` | No | Any | Start it again |
-//! | `Exited` | Yes | Wants a listener | Start it again |
+//! | Is running | Any | Any | Keep watching |
+//! | Has exited, or never ran | Yes | None | End the watch, unless a step or a restart is in progress |
+//! | Has exited | No | Any | Start it again |
+//! | Has exited | Yes | Wants a listener | Start it again |
 //! | Otherwise | | | Keep watching |
 //!
 //! This module never kills a listener or deletes a stored write. It only tells the listener that it
@@ -47,34 +48,56 @@ use crate::helper::listener::{Control, Settings};
 /// The least time between two starts of a listener that keeps failing.
 const RESTART_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The state of the listener's process during a watch.
-enum Listener {
-    /// The plan has not begun to restart this node. Only `start_standby` starts the first listener.
-    NeverRan,
-    Running,
-    /// It was dismissed, failed or was killed.
+/// What became of a listener that was told to exit.
+#[derive(Debug, PartialEq, Eq)]
+enum Dismissal {
+    /// No listener is running.
     Exited,
+    /// It has writes to deliver first, so it still runs with the settings that it started with.
+    Replaying,
 }
 
-impl Protector {
-    /// Starts to watch the node, and waits until a listener runs. Returns the recorded coverage, whose
-    /// settings can differ from both `settings` and the running listener's: see `begin_watch`.
-    ///
-    /// This releases the listener, so the caller must have the session, with no `restart_coverage`.
+/// Tells any listener to exit. Fails if it still runs after `timeout` with nothing to deliver.
+async fn dismiss(control: &Control, timeout: Duration) -> Result<Dismissal, Unknown> {
+    control.set_wanted(false)?;
+    let deadline = Instant::now() + timeout;
+    while control.is_running() {
+        if !control.is_finished() {
+            return Ok(Dismissal::Replaying);
+        }
+        if Instant::now() >= deadline {
+            return Err(Unknown::failed("the old write listener did not exit"));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(Dismissal::Exited)
+}
+
+impl Session<'_> {
+    /// Starts to watch the node, and waits until a released listener runs. Returns the recorded coverage,
+    /// which may keep earlier settings: see `begin_watch`. Changes nothing during a planned restart.
     pub(super) async fn start_standby(&self, settings: &Settings) -> Result<Coverage, Unknown> {
-        let (mut standby, control) = (self.standby().await?, self.control());
+        // The release below would end that restart's hold. Only the session can begin a restart.
+        if let Some(coverage) = &self.state.restart_coverage {
+            return Ok(coverage.clone());
+        }
+        let protector = self.protector;
+        let (mut standby, control) = (protector.standby().await?, protector.control());
         let coverage = standby.begin_watch(settings).await?;
         control.set_wanted(true)?;
         control.release()?;
         let is_running = |control: &Control| control.listener_id().is_some();
-        self.await_listener(&coverage.listener, START_TIMEOUT, is_running)
+        protector
+            .await_listener(&coverage.listener, START_TIMEOUT, is_running)
             .await?;
         standby.has_listener_run = true;
         standby.observe().await;
         standby.save().await?;
         Ok(coverage)
     }
+}
 
+impl Protector {
     /// Starts, keeps or ends the standby, and returns the losses to report now. Called at least once a
     /// second.
     pub async fn watch_replication(&self) -> Result<Vec<LostData>, Unknown> {
@@ -118,6 +141,7 @@ impl Protector {
         let Some(session) = Session::try_open(self).await else {
             return Ok(());
         };
+        // A failure is not retried here. The rehearsal and the restart each begin the watch too.
         self.standby().await?.cache.checked_plan = Some(plan);
         let mut session = session?;
         session.process().await?;
@@ -128,22 +152,29 @@ impl Protector {
 impl Standby<'_> {
     /// Starts or continues the watch, and returns the coverage that it records. It starts no listener.
     ///
-    /// | Case | Recorded settings | A running listener |
-    /// |---|---|---|
-    /// | The watch has these settings, or an unfinished replay | Earlier | Stays |
-    /// | The watch's settings cover these, and its listener runs | Earlier | Stays |
-    /// | Otherwise | New | Is dismissed, and normally exits |
-    ///
-    /// A listener reads its settings only at its start. If it outlasts `dismiss_listener`, it keeps the
-    /// earlier ones, and the recorded ones apply only to its successor.
+    /// A listener reads its settings only at its start, so the watch keeps its earlier settings until the
+    /// listener that uses them has exited.
     pub(super) async fn begin_watch(&mut self, settings: &Settings) -> Result<Coverage, Unknown> {
         let (protector, control) = (self.protector, self.protector.control());
+        protector.helper.create_directory()?;
         let coverage = match self.coverage.clone() {
-            Some(earlier) if earlier.listener == *settings || !control.is_finished() => earlier,
+            Some(earlier) if earlier.listener == *settings => earlier,
+            // Stored writes are delivered under the settings with which they were received.
+            Some(earlier) if !control.is_finished() => earlier,
             Some(earlier) if control.is_running() && earlier.listener.covers(settings) => earlier,
-            earlier => {
-                self.dismiss_listener().await?;
-                self.new_coverage(earlier, settings).await?
+            Some(earlier) => match dismiss(&control, START_TIMEOUT).await? {
+                Dismissal::Exited => self.new_coverage(Some(earlier), settings).await,
+                Dismissal::Replaying => earlier,
+            },
+            None => {
+                match dismiss(&control, START_TIMEOUT).await? {
+                    // Without a watch, a report is one that an earlier release has read and left behind.
+                    Dismissal::Exited => self.clear_report()?,
+                    // The listener's record was lost, and its settings with it. The new watch adopts it,
+                    // so that its writes are delivered and its report is collected.
+                    Dismissal::Replaying => {}
+                }
+                self.new_coverage(None, settings).await
             }
         };
         self.coverage = Some(coverage.clone());
@@ -154,39 +185,18 @@ impl Standby<'_> {
         Ok(coverage)
     }
 
-    /// Tells any listener to exit, and waits until it has exited, has a replay to finish, or has outlasted
-    /// `START_TIMEOUT`. All three return `Ok`, so the listener may still be running.
-    async fn dismiss_listener(&self) -> Result<(), Unknown> {
-        let (protector, control) = (self.protector, self.protector.control());
-        protector.helper.create_directory()?;
-        control.set_wanted(false)?;
-        let deadline = Instant::now() + START_TIMEOUT;
-        while control.is_running() && control.is_finished() && Instant::now() < deadline {
-            sleep(POLL_INTERVAL).await;
-        }
-        Ok(())
-    }
-
     /// Returns the coverage for `settings`. `earlier` is that of the watch in progress, if any.
-    async fn new_coverage(
-        &mut self,
-        earlier: Option<Coverage>,
-        settings: &Settings,
-    ) -> Result<Coverage, Unknown> {
-        // Without a watch, a report is one that an earlier release has read and left behind.
-        if earlier.is_none() {
-            self.clear_report()?;
-        }
-        // Missed rows are measured against the gaps to the peers when the watch began.
+    async fn new_coverage(&self, earlier: Option<Coverage>, settings: &Settings) -> Coverage {
+        // Missed rows are measured against the gaps to the peers when the watch first had peers.
         let row_gaps = match earlier.filter(|it| !it.listener.peers.is_empty()) {
             _ if settings.peers.is_empty() => RowGaps::default(),
             Some(earlier) => earlier.row_gaps,
             None => self.protector.row_gaps(&RowGaps::default()).await,
         };
-        Ok(Coverage {
+        Coverage {
             listener: settings.clone(),
             row_gaps,
-        })
+        }
     }
 
     /// Takes a sample, up to and including the first one after the plan and the replay have ended. The
@@ -217,34 +227,46 @@ impl Standby<'_> {
         let (protector, control) = (self.protector, self.protector.control());
         let is_wanted = plan.is_some_and(|plan| plan.needs_listener(self.restarted_by));
         control.set_wanted(is_wanted)?;
-        let listener = match control.is_running() {
-            true => Listener::Running,
-            false if self.has_listener_run => Listener::Exited,
-            false => Listener::NeverRan,
-        };
+        let is_running = control.is_running();
         let is_idle = self.is_idle();
         if is_idle {
             self.collect_report().await?;
         }
-        match listener {
-            Listener::Exited | Listener::NeverRan if is_idle && plan.is_none() => {
-                // Waiting for the session while the record is locked could deadlock.
-                if let Some(session) = Session::try_open(protector).await
-                    && session?.state.restart_coverage.is_none()
-                {
-                    self.end_watch();
-                }
+        if is_running {
+            return Ok(());
+        }
+        // Only `start_standby` starts a watch's first listener, once the plan is about to restart the node.
+        let needs_respawn = self.has_listener_run && (!is_idle || is_wanted);
+        let last_start = self.cache.listener_respawned_at;
+        if is_idle && plan.is_none() {
+            // Waiting for the session while the record is locked could deadlock.
+            if let Some(session) = Session::try_open(protector).await
+                && session?.state.restart_coverage.is_none()
+            {
+                self.end_watch();
             }
-            Listener::Exited if !is_idle || is_wanted => {
-                let last_start = self.cache.listener_respawned_at;
-                if last_start.is_none_or(|at| at.elapsed() >= RESTART_INTERVAL) {
-                    self.cache.listener_respawned_at = Some(Instant::now());
-                    let job = Job::Listen(coverage.listener);
-                    protector.helper.spawn(job).await?;
-                }
-            }
-            Listener::Running | Listener::Exited | Listener::NeverRan => {}
+        } else if needs_respawn && last_start.is_none_or(|at| at.elapsed() >= RESTART_INTERVAL) {
+            self.cache.listener_respawned_at = Some(Instant::now());
+            let job = Job::Listen(coverage.listener);
+            protector.helper.spawn(job).await?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn dismissal_never_takes_a_running_listener_for_exited() {
+        let directory = tempfile::tempdir().unwrap();
+        let control = Control::new(directory.path());
+        let outcome = || dismiss(&control, Duration::ZERO);
+        assert_eq!(outcome().await, Ok(Dismissal::Exited));
+        let _running = control.lock().await.unwrap().unwrap();
+        assert_eq!(outcome().await, Ok(Dismissal::Replaying));
+        std::fs::write(directory.path().join("writes/open"), "").unwrap();
+        assert!(outcome().await.is_err());
     }
 }
