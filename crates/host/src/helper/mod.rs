@@ -7,7 +7,7 @@
 //!
 //! | Job | Module | Effect on live data | Locks the copies |
 //! |---|---|---|---|
-//! | `Files` | `file_jobs`, `other_files` | A restore replaces files. Other jobs read them | If `needs_lock` |
+//! | `Files` | `file_jobs`, `other_files` | A restore replaces and removes files. Other jobs read them | If `needs_lock` |
 //! | `Trial` | `trial`, `sandbox` | Reads it. The binaries see only a copy | Yes |
 //! | `Convert` | `conversion` | Reads it, and exports into a new copy | Yes |
 //! | `Listen` | `listener` | Delivers the peers' writes to the database | No |
@@ -106,7 +106,8 @@ pub(crate) fn write(path: &Path, content: impl Serialize) -> Result<(), files::E
     write().map_err(io_context("write", path))
 }
 
-/// Whether the daemon that wrote this job file is still waiting for the result.
+/// Whether the daemon that wrote this job file is still waiting for the result. If that cannot be
+/// established, the job counts as cancelled, so no restore or deletion starts.
 fn is_wanted(job_file: &Path) -> bool {
     job_file.exists() && owner_of(job_file).is_some_and(ProcessIdentity::is_running)
 }
@@ -152,6 +153,7 @@ pub async fn execute(
             return trial::run_isolated(&trial, adapter, install).await;
         }
         Job::Listen(settings) => {
+            // The listener outlives its daemon, so its job file does not cancel it.
             files::remove_durably(path)?;
             return listener::run(settings, directory).await;
         }
