@@ -1,10 +1,13 @@
 //! Proposes an update or a restart. No model returns to an older state.
 //!
-//! | Case | Trial | Losses |
+//! | Case, in order | Trial | Losses |
 //! |---|---|---|
-//! | `--skip-rehearsal` | No | Those that are already known |
+//! | `--skip-rehearsal`, and no conversion is at stake | No | Those that are already known |
 //! | The rehearsal still applies | No | None |
 //! | Otherwise | Yes | What the target cannot read, and what is not saved |
+//!
+//! Only a restart after an unverified rollback converts anything. It returns to the files from before
+//! that rollback, so it must repeat the rollback's conversions.
 
 use super::conversions::Conversions;
 use super::{Judgement, Start, does_not_start, keep_files, survivors};
@@ -18,7 +21,8 @@ pub(super) fn propose(facts: &Facts) -> Result<Judgement, Stop> {
     let known = merge(facts.situation.missing(), lost_in_last_attempt(facts));
     let must_convert_again = facts.situation.undoes_conversion();
     let rehearsal_applies = is_rehearsed(facts) && known.is_empty() && !must_convert_again;
-    if facts.task.policy.skip_rehearsal || rehearsal_applies {
+    let skips_trial = facts.task.policy.skip_rehearsal;
+    if rehearsal_applies || (skips_trial && !is_conversion_at_stake(facts)) {
         return Ok(keep_files(known));
     }
     let evidence = evidence::gather(facts)?;
@@ -41,6 +45,15 @@ pub(super) fn propose(facts: &Facts) -> Result<Judgement, Stop> {
     Ok(Judgement { losses, start })
 }
 
+/// Whether a start without a trial would replace converted files with ones that only their writer
+/// is known to read, and the operator has not accepted that. A conversion needs a trial as its proof.
+pub(super) fn is_conversion_at_stake(facts: &Facts) -> bool {
+    let mut convertible = facts.layout.convertible.iter();
+    facts.situation.undoes_conversion()
+        && facts.task.target != facts.writer
+        && convertible.any(|model| !facts.consent_covers(model))
+}
+
 /// Returns what the target has just lost. The rehearsal of a retry assumes that it would do so again.
 fn lost_in_last_attempt(facts: &Facts) -> Vec<Loss> {
     match &facts.situation {
@@ -56,4 +69,39 @@ fn is_rehearsed(facts: &Facts) -> bool {
         // The name is enough here, because `other-files` covers only stored models.
         in_memory.all(|loss| facts.task.policy.accepts(&loss.model))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::digest::Digest;
+    use crate::data::copy::CopyId;
+    use crate::data::decision::decide;
+    use crate::data::facts::{Question, tests::stopped_node};
+    use crate::data::unknown::Unknown;
+
+    #[test]
+    fn skip_rehearsal_does_not_drop_a_conversion() {
+        let mut facts = stopped_node(Digest::of(b"new"));
+        facts.task.is_rollback = false;
+        facts.task.policy.skip_rehearsal = true;
+        facts.layout.convertible.insert("documents".to_owned());
+        facts.situation = Situation::Fenced {
+            copy: CopyId::numbered(1),
+            was_converted: true,
+            lost_by_target: Vec::new(),
+        };
+        assert!(propose(&facts).is_ok(), "the writer needs no conversion");
+
+        facts.task.target = Digest::of(b"old");
+        let Err(Stop::Ask(Question::Trial(trial))) = propose(&facts) else {
+            panic!("the old binary needs a trial");
+        };
+        let why = Unknown::unavailable("no sandbox");
+        facts.answers.trials.insert(trial, Err(why.clone()));
+        assert_eq!(decide(&facts), Err(Stop::Hold(Hold::Failed(why))));
+
+        facts.task.policy.accept_loss.insert("documents".to_owned());
+        assert!(propose(&facts).is_ok());
+    }
 }
