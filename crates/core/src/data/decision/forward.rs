@@ -27,14 +27,15 @@ pub(super) fn propose(facts: &Facts) -> Result<Judgement, Stop> {
     }
     let evidence = evidence::gather(facts)?;
     let reading = evidence.target.map_err(does_not_start)?;
+    let shortfall = evidence.shortfall;
     let conversions = match must_convert_again {
-        true => Conversions::of(facts, &evidence.unreadable)?,
+        true => Conversions::of(facts, &shortfall.unreadable)?,
         false => Conversions::default(),
     };
     if let Some((model, why)) = conversions.interrupted.last().cloned() {
         return Err(Hold::NotConverted { model, why }.into());
     }
-    let losses = conversions.remaining(merge(evidence.unsaved, evidence.unreadable));
+    let losses = conversions.remaining(merge(shortfall.unsaved, shortfall.unreadable));
     let losses = merge(losses, lost_in_last_attempt(facts));
     let start = Start {
         restores: conversions.proven.into_values().collect(),

@@ -22,7 +22,7 @@ use crate::data::copy::{CopyId, CopyKind};
 use crate::data::evidence::{self, Evidence};
 use crate::data::facts::{Facts, Live, Stop};
 use crate::data::reading::{Amount, Loss, Reading, merge, models_of};
-use crate::data::reasons::{Finding, Hold};
+use crate::data::reasons::Hold;
 use crate::data::situation::Situation;
 use crate::data::unknown::Unknown;
 
@@ -110,10 +110,10 @@ fn after_trial(
     copy: Option<&CopyId>,
     evidence: Evidence<'_>,
 ) -> Result<Judgement, Stop> {
-    let readable = readable_part(&evidence);
-    let conversions = Conversions::of(facts, &evidence.unreadable)?;
-    let unsaved = conversions.remaining(evidence.unsaved);
-    let unreadable = conversions.remaining(evidence.unreadable);
+    let readable = evidence.proven_readable();
+    let conversions = Conversions::of(facts, &evidence.shortfall.unreadable)?;
+    let unsaved = conversions.remaining(evidence.shortfall.unsaved);
+    let unreadable = conversions.remaining(evidence.shortfall.unreadable);
     let uncounted = written_without_route(facts, copy, evidence.target.ok())?;
     let (restore, lost) = restore_unreadable(facts, copy, evidence.target, unreadable)?;
     let losses = [unsaved, merge(lost, uncounted)].concat();
@@ -131,17 +131,6 @@ fn after_trial(
         ..Start::default()
     };
     Ok(Judgement { losses, start })
-}
-
-/// Returns what the target read, without the models that were unreadable or torn.
-fn readable_part(evidence: &Evidence<'_>) -> Option<Reading> {
-    let mut unproven = models_of(&evidence.unreadable);
-    for finding in &evidence.findings {
-        if let Finding::Torn { model } = finding {
-            unproven.insert(model.clone());
-        }
-    }
-    Some(evidence.target.ok()?.only(|it| !unproven.contains(it)))
 }
 
 /// Returns the models that have been written since the copy, but that neither binary can count.

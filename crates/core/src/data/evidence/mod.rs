@@ -35,7 +35,7 @@ pub(super) use self::restore_cost::cost_of_restore;
 use self::trials::{compares_values, forecasts_rollback, target_trial, writer_then_target};
 pub(super) use self::without_trial::{lost_with_process, unrehearsed};
 use super::facts::{Facts, Stop, TrialOutcome};
-use super::reading::{Loss, Reading};
+use super::reading::{Loss, Reading, models_of};
 use super::reasons::{Finding, Hold};
 use super::unknown::Unknown;
 use crate::plans::version;
@@ -43,11 +43,17 @@ use crate::plans::version;
 pub(super) struct Evidence<'a> {
     /// What the target reads, or how it failed.
     pub target: Result<&'a Reading, &'a str>,
-    /// What the files hold, or held before an unverified binary ran, and the target does not read.
-    pub unreadable: Vec<Loss>,
-    /// What only the live process holds.
-    pub unsaved: Vec<Loss>,
+    pub shortfall: unreadable::Shortfall,
     pub findings: Vec<Finding>,
+}
+
+impl Evidence<'_> {
+    /// Returns what the target read of the models that need no second trial after the drain.
+    pub fn proven_readable(&self) -> Option<Reading> {
+        let target = self.target.ok().filter(|_| !self.shortfall.awaits_drain)?;
+        let unproven = &models_of(&self.shortfall.unreadable) | &self.shortfall.torn;
+        Some(target.only(|model| !unproven.contains(model)))
+    }
 }
 
 /// Tries the target on the files.
@@ -59,14 +65,13 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
         (Err(failure), None) => {
             return Ok(Evidence {
                 target: Err(failure),
-                unreadable: Vec::new(),
-                unsaved: Vec::new(),
+                shortfall: unreadable::Shortfall::default(),
                 findings: Vec::new(),
             });
         }
     };
     let mut findings = Vec::from_iter(check_version(facts.task.version.as_deref(), target)?);
-    let shortfall = unreadable::find(facts, target, &trial.torn)?;
+    let mut shortfall = unreadable::find(facts, target, &trial.torn)?;
     if forecasts_rollback(facts) {
         findings.extend(forecast::rollback(facts, target, trial.step(step + 1))?);
     }
@@ -75,17 +80,16 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
     }
     // A torn file proves nothing. An update is checked again after its restart, when it can still be
     // undone, but a rollback would replace a healthy process.
-    let (mut unreadable, torn) = (shortfall.unreadable, shortfall.torn);
+    let (unreadable, torn) = (&mut shortfall.unreadable, &shortfall.torn);
     let is_last_check = facts.task.is_rollback && !facts.is_rehearsal();
     if is_last_check && let Some(model) = torn.first() {
         return Err(hold_for_torn(model));
     }
     unreadable.retain(|loss| !torn.contains(&loss.model));
-    findings.extend(torn.into_iter().map(|model| Finding::Torn { model }));
+    findings.extend(torn.iter().cloned().map(|model| Finding::Torn { model }));
     Ok(Evidence {
         target: Ok(target),
-        unreadable,
-        unsaved: shortfall.unsaved,
+        shortfall,
         findings,
     })
 }
@@ -104,7 +108,7 @@ pub(super) fn only_unsaved(facts: &Facts) -> Result<Vec<Loss>, Stop> {
     }
     match gather(facts) {
         Err(Stop::Hold(Hold::NotRehearsed(_))) => Ok(Vec::new()),
-        evidence => Ok(evidence?.unsaved),
+        evidence => Ok(evidence?.shortfall.unsaved),
     }
 }
 

@@ -26,12 +26,16 @@ use crate::data::reading::{Loss, Reading, merge};
 use crate::data::situation::Situation;
 use crate::data::unsaved;
 
+#[derive(Default)]
 pub struct Shortfall {
+    /// What the files hold, or held before an unverified binary ran, and the target does not read.
     pub unreadable: Vec<Loss>,
     /// What only the live process holds.
     pub unsaved: Vec<Loss>,
     /// The models whose files changed while they were copied for a trial.
     pub torn: BTreeSet<String>,
+    /// The comparison was postponed, so an empty `unreadable` proves nothing.
+    pub awaits_drain: bool,
 }
 
 /// What the target's reading is compared with.
@@ -101,6 +105,7 @@ pub fn find(facts: &Facts, target: &Reading, torn: &BTreeSet<String>) -> Result<
         unreadable: merge(merge(already_lost, unread_records), unread_files),
         unsaved,
         torn,
+        awaits_drain: case == Case::AwaitsDrain,
     })
 }
 
@@ -286,6 +291,21 @@ mod tests {
             let losses = find(&facts, two, &BTreeSet::new()).unwrap().unreadable;
             let records: u64 = losses.iter().filter_map(Loss::records).sum();
             assert_eq!(records, lost, "{case:?}");
+        }
+    }
+
+    #[test]
+    fn postponed_comparison_proves_nothing_readable() {
+        for (live, is_proven) in [("keys=2", true), ("keys=5", false)] {
+            let mut facts = rehearsal(Some(&reading(live)), &[]);
+            let trial = Trial::new(&Files::Live, &[facts.task.target]);
+            let outcome = TrialOutcome {
+                steps: vec![Ok(reading("keys=2"))],
+                ..TrialOutcome::default()
+            };
+            facts.answers.trials.insert(trial, Ok(outcome));
+            let evidence = crate::data::evidence::gather(&facts).unwrap();
+            assert_eq!(evidence.proven_readable().is_some(), is_proven);
         }
     }
 }
