@@ -76,8 +76,8 @@ fn classify<'a>(
 
 /// Returns what `target` lacks. `torn` are the torn models of the trial that it comes from.
 pub fn find(facts: &Facts, target: &Reading, torn: &BTreeSet<String>) -> Result<Shortfall, Stop> {
-    let already_lost = lost_by_unverified_binary(facts, target)?;
     let (case, also_torn) = classify(facts, target)?;
+    let already_lost = lost_by_unverified_binary(facts, target, case)?;
     let torn: BTreeSet<String> = torn | &also_torn;
     let unread_records = match case {
         Case::CountsAgree | Case::AwaitsDrain => Vec::new(),
@@ -137,13 +137,32 @@ fn confirmed_by_recount(
 }
 
 /// Returns what went missing under an unverified binary, unless the target reads it again.
-fn lost_by_unverified_binary(facts: &Facts, target: &Reading) -> Result<Vec<Loss>, Stop> {
+///
+/// The target's count shows that, unless the binary that lost the records has regained its count too.
+/// Clients may then have written new records in their place. If that binary cannot be counted, the
+/// target's count is the only evidence.
+fn lost_by_unverified_binary(
+    facts: &Facts,
+    target: &Reading,
+    case: Case<'_>,
+) -> Result<Vec<Loss>, Stop> {
     let Situation::Exposed { missing, .. } = &facts.situation else {
         return Ok(Vec::new());
     };
-    let still_missing = missing.iter().filter_map(|loss| match &facts.earlier {
-        Some(earlier) => earlier.loss(&loss.model, target),
-        None => Some(loss.clone()),
+    let unverified = match case {
+        Case::WriterReads(writer, _) if facts.writer != facts.task.target => {
+            facts.counted().or(Some(writer))
+        }
+        _ => facts.counted(),
+    };
+    let still_missing = missing.iter().filter_map(|loss| {
+        let Some(earlier) = &facts.earlier else {
+            return Some(loss.clone());
+        };
+        let has_regained = |now: &Reading| earlier.loss(&loss.model, now).is_none();
+        let may_be_masked = loss.records().is_some() && unverified.is_some_and(has_regained);
+        let masked = may_be_masked.then(|| loss.clone());
+        earlier.loss(&loss.model, target).or(masked)
     });
     Ok(merge(still_missing.collect(), damage(facts, target)?))
 }
@@ -306,6 +325,27 @@ mod tests {
             facts.answers.trials.insert(trial, Ok(outcome));
             let evidence = crate::data::evidence::gather(&facts).unwrap();
             assert_eq!(evidence.proven_readable().is_some(), is_proven);
+        }
+    }
+
+    #[test]
+    fn new_records_do_not_hide_missing_ones() {
+        let (two, five) = (&reading("keys=2"), &reading("keys=5"));
+        // The writer lost three of five keys, and the target reads five.
+        for (writer, is_running, is_lost) in [
+            (two, true, false),
+            (two, false, false),
+            (five, true, true),
+            (five, false, true),
+        ] {
+            let mut facts = rehearsal(is_running.then_some(writer), &[writer, five]);
+            facts.earlier = Some(five.clone());
+            facts.situation = Situation::Exposed {
+                missing: five.losses(two),
+                suspect: BTreeSet::new(),
+            };
+            let losses = find(&facts, five, &BTreeSet::new()).unwrap().unreadable;
+            assert_eq!(!losses.is_empty(), is_lost);
         }
     }
 }
