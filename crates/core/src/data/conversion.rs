@@ -26,28 +26,24 @@ pub(super) fn convert(facts: &Facts, model: &str) -> Result<Outcome, Stop> {
         None => return Err(Stop::Ask(Question::Convert(model.to_owned()))),
         Some(Ok(converted)) if is_complete(facts, model, &converted.reading)? => converted,
         Some(Err(why)) if why.is_interruption() => return Ok(Outcome::Interrupted(why.clone())),
+        // The export is incomplete, or has failed for good.
         Some(_) => return Ok(Outcome::Impossible),
     };
     // If the writer had to be started for the export, it must show that a start changes nothing.
-    let readers = [target, writer];
-    let readers = &readers[..=usize::from(facts.counted().is_none())];
-    let trial = facts.trial(Trial {
-        digests: [model.to_owned()].into(),
-        ..Trial::new(&Files::Copy(copy.clone()), readers)
-    })?;
-    let reads_all = |step| {
-        trial
-            .step(step)
-            .is_ok_and(|it| reading.has_same_records(model, it))
-    };
-    if !(0..readers.len()).all(reads_all) {
+    let mut trial = Trial::new(&Files::Copy(copy.clone()), &[target]);
+    if facts.counted().is_none() {
+        trial.binaries.push(writer);
+    }
+    trial.digests.insert(model.to_owned());
+    let mut steps = 0..trial.binaries.len();
+    let outcome = facts.trial(trial)?;
+    let equals_export = |read: &Reading| reading.has_same_records(model, read);
+    if !steps.all(|step| outcome.step(step).is_ok_and(equals_export)) {
         return Ok(Outcome::Impossible);
     }
-    Ok(Outcome::Proven(Box::new(Restore {
-        copy: copy.clone(),
-        models: Some([model.to_owned()].into()),
-        expected: trial.step(0).ok().cloned(),
-    })))
+    let expected = outcome.step(0).ok().cloned();
+    let restore = Restore::of_models(copy, [model.to_owned()].into(), expected);
+    Ok(Outcome::Proven(Box::new(restore)))
 }
 
 /// Whether the writer has exported all that the node should hold. A conversion would otherwise make
@@ -62,6 +58,8 @@ fn is_complete(facts: &Facts, model: &str, exported: &Reading) -> Result<bool, S
                 && earlier.is_some_and(|it| it.loss(model, exported).is_none())
         }
     };
+    // A writer that was started for the export may have dropped the model at that start, so an empty
+    // export is trusted only from the live process.
     Ok(is_verified
         && (facts.counted().is_some() || exported.has_records(model))
         && reads_all_files(facts, model, facts.counted().unwrap_or(exported))?)
@@ -77,7 +75,6 @@ fn reads_all_files(facts: &Facts, model: &str, writer: &Reading) -> Result<bool,
         return Ok(false);
     };
     let before = facts.trial(Trial::new(&Files::Copy(copy.clone()), &[facts.task.target]))?;
-    Ok(before
-        .step(0)
-        .is_ok_and(|before| writer.reads_all_files(model, before)))
+    let before = before.step(0);
+    Ok(before.is_ok_and(|before| writer.reads_all_files(model, before)))
 }

@@ -28,7 +28,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::copy::{CopyId, CopyInfo, CopyKind, newest};
-use super::evidence::lost_with_process;
+use super::evidence::{does_not_start, lost_with_process};
 use super::facts::{Facts, Live, Stop, Storage};
 use super::other_files::{self, PATH_PREFIX, evidence::Judgement};
 use super::reading::{Amount, Loss, Reading, merge, models_of};
@@ -93,6 +93,14 @@ impl Start {
 }
 
 impl Restore {
+    pub fn of_models(copy: &CopyId, models: BTreeSet<String>, expected: Option<Reading>) -> Self {
+        Self {
+            copy: copy.clone(),
+            models: Some(models),
+            expected,
+        }
+    }
+
     pub fn everything(copy: &CopyId) -> Self {
         Self {
             copy: copy.clone(),
@@ -244,8 +252,9 @@ fn without_directory(facts: &Facts) -> Result<Vec<Loss>, Stop> {
             let loss = |model: &String| Loss::new(model, Amount::Uncounted);
             Ok(models.map(loss).collect())
         }
-        _ if policy.skip_rehearsal => Ok(Vec::new()),
-        _ => {
+        // The data may be in files, but no trial can run without knowing where.
+        (_, Storage::Unknown | Storage::Directory) if policy.skip_rehearsal => Ok(Vec::new()),
+        (_, Storage::Unknown | Storage::Directory) => {
             let why = "it needs `database.data_dir` in this host's configuration";
             Err(Hold::NotRehearsed(Unknown::unavailable(why)).into())
         }
@@ -286,11 +295,6 @@ fn keeps_every_item(model: &str, live: Option<&Reading>, target: &Reading) -> bo
     let is_found = |item: &str| target.count(model, item).is_some_and(|count| count > 0);
     let mut live_items = live.and_then(|it| it.items(model)).into_iter().flatten();
     target.has_records(model) && live_items.all(|(item, count)| *count == 0 || is_found(item))
-}
-
-fn does_not_start(detail: &str) -> Hold {
-    let detail = detail.to_owned();
-    Hold::DoesNotStart { detail }
 }
 
 #[cfg(test)]

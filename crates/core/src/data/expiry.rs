@@ -24,24 +24,32 @@ pub struct Reachable {
     pub is_irreversible: bool,
 }
 
-/// Returns the copies that no rollback can use. It keeps the newest copy of the rollback target and
-/// of the two latest other binaries.
+/// Returns the copies to delete, newest first. Call it only for a verified node, whose restart needs
+/// no copy any more. These copies stay:
+///
+/// - Every copy in `retained`.
+/// - The newest `Replaced` copy, with which an operator can undo the last restore.
+/// - For the rollback target and the two latest binaries other than the running one, the newest
+///   `--back-up-data` copy and the newest other copy. An irreversible update leaves none of these.
 pub fn unusable(copies: &[CopyInfo], reachable: Reachable, retained: &Retained) -> Vec<CopyId> {
     let mut copies: Vec<&CopyInfo> = copies.iter().collect();
     copies.sort_by_key(|copy| std::cmp::Reverse(copy.age_order()));
-    let (mut kept, mut has_replaced) = (BTreeSet::new(), false);
+    let newest_replaced = copies.iter().find(|copy| copy.kind == CopyKind::Replaced);
+    let mut kept = BTreeSet::new();
     let mut is_usable = |copy: &CopyInfo| match (copy.kind, copy.binary) {
-        (CopyKind::Replaced, _) => !std::mem::replace(&mut has_replaced, true),
+        (CopyKind::Replaced, _) => newest_replaced.is_some_and(|newest| newest.id == copy.id),
         (_, Some(binary)) if binary != reachable.running && !reachable.is_irreversible => {
             let binaries: BTreeSet<Digest> = kept.iter().map(|(binary, _)| *binary).collect();
             let is_wanted = binaries.len() < BINARIES_KEPT
                 || binaries.contains(&binary)
                 || reachable.rollback_target == Some(binary);
+            // `insert` returns false if a newer copy already serves the same kind of rollback.
             is_wanted && kept.insert((binary, copy.kind == CopyKind::WholeDirectory))
         }
-        _ => false,
+        // No rollback leads to the running binary, past an irreversible update, or to an unknown binary.
+        (_, Some(_) | None) => false,
     };
-    let unusable = copies.into_iter().filter(|copy| !is_usable(copy));
+    let unusable = copies.iter().filter(|copy| !is_usable(copy));
     let unusable = unusable.filter(|copy| !retained.contains_key(&copy.id));
     unusable.map(|copy| copy.id.clone()).collect()
 }

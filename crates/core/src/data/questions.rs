@@ -169,7 +169,7 @@ impl Facts {
         let before = self.counted().or(outcome.step(0).ok());
         let mut losses = Vec::new();
         for read in outcome.steps.iter().flatten() {
-            losses.extend(read.damage_since(self.earlier.as_ref().unwrap_or(&Reading::default())));
+            losses.extend(self.earlier.clone().unwrap_or_default().damaged_by(read));
             losses.extend(before.into_iter().flat_map(|it| it.losses(read)));
         }
         let excused = &outcome.torn | &self.layout.in_memory;

@@ -2,6 +2,8 @@
 //!
 //! Counts are grouped by model, a kind of data such as `sql` or `documents`. A reading contains no
 //! stored values, so it is safe to log.
+//!
+//! Every method that returns losses is called on the reference: `before.losses(after)`.
 
 mod state;
 
@@ -165,8 +167,7 @@ impl Reading {
     /// Whether the model's files are known, and each has yielded its records, apart from those that
     /// yielded none in `earlier` either.
     pub fn reads_all_files(&self, model: &str, earlier: &Self) -> bool {
-        self.unread_files.contains_key(model)
-            && !models_of(&self.newly_unread(earlier)).contains(model)
+        self.unread_files.contains_key(model) && earlier.files_unread_by(model, self).is_empty()
     }
 
     pub fn is_approximate(&self, model: &str) -> bool {
@@ -221,15 +222,11 @@ impl Reading {
             let why = why.clone();
             return Some(Loss::new(model, Amount::NotServed { total, why }));
         }
-        let after = later.items(model);
+        let is_approximate = self.is_approximate(model);
         let (mut missing, mut items) = (0, Vec::new());
         for (name, &count) in before {
-            let remaining = after.and_then(|after| after.get(name)).map_or(0, |n| *n);
-            let tolerated = if self.is_approximate(model) {
-                count / 2
-            } else {
-                0
-            };
+            let remaining = later.count(model, name).unwrap_or(0);
+            let tolerated = if is_approximate { count / 2 } else { 0 };
             if count.saturating_sub(remaining) > tolerated {
                 missing += count - remaining;
                 items.push(name.clone());
@@ -254,8 +251,10 @@ impl Reading {
             let after = later.contents.get(model)?;
             let differs = |item: &&String| match (before[*item], after.get(*item)) {
                 (Some(before), Some(Some(after))) => !before.matches(after),
-                (Some(before), None) => before != Default::default(),
-                _ => false,
+                // The item is gone, which matters unless it was empty.
+                (Some(before), None) => before != Fingerprint::default(),
+                // One side has no fingerprint.
+                (None, _) | (_, Some(None)) => false,
             };
             let items: Vec<String> = before.keys().filter(differs).cloned().collect();
             (!items.is_empty()).then(|| Loss::new(model, Amount::Values(items)))
@@ -289,29 +288,29 @@ impl Reading {
             && !models_of(&self.changed_values(other)).contains(model)
     }
 
-    /// Returns the files from which this reading got nothing, unless `other` did not either.
-    pub fn newly_unread(&self, other: &Self) -> Vec<Loss> {
-        let loss = |(model, files): (&String, &BTreeSet<String>)| {
-            let known = other.unread_files.get(model);
-            let files = files.iter();
-            let files = files.filter(|file| known.is_none_or(|known| !known.contains(*file)));
-            let files: Vec<String> = files.cloned().collect();
-            (!files.is_empty()).then(|| Loss::new(model, Amount::Files(files)))
-        };
-        self.unread_files.iter().filter_map(loss).collect()
+    /// Returns the files from which `later` got nothing, unless this reading did not either.
+    pub fn unread_by(&self, later: &Self) -> Vec<Loss> {
+        let loss = |model: &String| Loss::of_files(model, self.files_unread_by(model, later));
+        later.unread_files.keys().filter_map(loss).collect()
     }
 
-    /// Returns the losses since `earlier` that clients cannot have caused: files that yield no
+    /// Like `unread_by`, for one model.
+    pub(super) fn files_unread_by(&self, model: &str, later: &Self) -> Vec<String> {
+        let unread = |it: &Self| it.unread_files.get(model).cloned().unwrap_or_default();
+        Vec::from_iter(&unread(later) - &unread(self))
+    }
+
+    /// Returns the losses in `later` that clients cannot have caused: files that yield no
     /// records, and models that are empty without a file that says so. A lower count alone proves
     /// nothing, because clients delete records.
-    pub fn damage_since(&self, earlier: &Self) -> Vec<Loss> {
+    pub fn damaged_by(&self, later: &Self) -> Vec<Loss> {
         let is_gone = |loss: &Loss| {
-            !self.has_records(&loss.model)
-                && !self.unread_files.contains_key(&loss.model)
-                && !earlier.is_approximate(&loss.model)
+            !later.has_records(&loss.model)
+                && !later.unread_files.contains_key(&loss.model)
+                && !self.is_approximate(&loss.model)
         };
-        let gone = earlier.losses(self).into_iter().filter(is_gone);
-        merge(gone.collect(), self.newly_unread(earlier))
+        let gone = self.losses(later).into_iter().filter(is_gone);
+        merge(gone.collect(), self.unread_by(later))
     }
 }
 
@@ -319,6 +318,10 @@ impl Loss {
     pub fn new(model: &str, amount: Amount) -> Self {
         let model = model.to_owned();
         Self { model, amount }
+    }
+
+    fn of_files(model: &str, files: Vec<String>) -> Option<Self> {
+        (!files.is_empty()).then(|| Self::new(model, Amount::Files(files)))
     }
 
     /// Whether the loss consists of lower counts, and `explains` holds for each item.
@@ -493,9 +496,9 @@ pub(super) mod tests {
         let unread = BTreeSet::from(["b.json".to_owned()]);
         now.unread_files.insert("documents".to_owned(), unread);
         assert_eq!(
-            text(now.damage_since(&earlier)),
+            text(earlier.damaged_by(&now)),
             ["graph: 2 of 2", "documents: all in b.json"]
         );
-        assert!(now.damage_since(&now).is_empty());
+        assert!(now.damaged_by(&now).is_empty());
     }
 }

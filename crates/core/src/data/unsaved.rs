@@ -1,5 +1,9 @@
-//! Finds the records that the live process holds and its files do not give back (R11). Any restart
-//! loses them, whichever binary follows.
+//! Finds the records that the live process holds and its files do not give back. Any restart
+//! loses them, whichever binary follows. Nothing here changes a file.
+//!
+//! A live count above that of both trials is only a suspicion, because clients keep writing. It becomes
+//! a loss if it outlasts a save. A renamed table needs a check of its own: Aegis saves it under its old
+//! name, which need not lower any count.
 
 use super::facts::{Facts, Question, Stop, Trial};
 use super::reading::{Amount, Loss, Reading};
@@ -13,37 +17,41 @@ const SAVES_MAX: usize = 3;
 /// The only model whose items can be renamed.
 const SQL: &str = "sql";
 
-/// Returns the live records that neither trial has found in the files. The first is the target's.
-/// `is_settled` selects the models that need no such check.
+/// Returns the live records that neither the target nor the writer has found in the files.
+/// `is_torn` selects the models whose trials prove nothing.
 pub(super) fn find(
     facts: &Facts,
-    trials: [&Reading; 2],
-    is_settled: impl Fn(&str) -> bool,
+    target: &Reading,
+    writer: &Reading,
+    is_torn: impl Fn(&str) -> bool,
 ) -> Result<Vec<Loss>, Stop> {
     let Some(live) = facts.counted() else {
         return Ok(Vec::new());
     };
+    // Skip the models whose files are expected to lag, those that `decision` already reports (failed
+    // saves and memory), and those whose loss is accepted.
     let mut held = live.only(|model| {
-        !(is_settled(model)
+        !(is_torn(model)
             || live.is_approximate(model)
             || live.unsaved.contains(model)
             || facts.layout.in_memory.contains(model)
-            || live.awaits_save(model, trials[1])
+            || live.awaits_save(model, writer)
             || facts.consent_covers(model))
     });
-    let [mut renamed, in_control] = trials.map(|trial| renamed_tables(&held, trial));
-    renamed.retain(|table| in_control.contains(table));
-    for trial in trials {
-        held.retain(|model, item, count| count > trial.count(model, item).unwrap_or(0));
-    }
+    let mut renamed = renamed_tables(&held, target);
+    let renamed_for_writer = renamed_tables(&held, writer);
+    renamed.retain(|table| renamed_for_writer.contains(table));
+    held.retain(|model, item, count| count > target.count(model, item).unwrap_or(0));
+    held.retain(|model, item, count| count > writer.count(model, item).unwrap_or(0));
     let is_saved = held.models.is_empty() && renamed.is_empty();
+    // An unverified node is out of rotation, and its recovery does not wait for saves.
     if is_saved || facts.situation != Situation::Verified {
         return Ok(Vec::new());
     }
     let result = match facts.layout.saves_regularly {
-        true => confirm(facts, held, trials[0])
+        true => confirm(facts, held, target)
             .and_then(|losses| add_renamed(facts, live, renamed, losses)),
-        false => check_visible(facts, &held, trials[0]).map(|()| Vec::new()),
+        false => check_visible(facts, &held, target).map(|()| Vec::new()),
     };
     match result {
         // An inconclusive check never blocks an automatic rollback.
@@ -131,6 +139,7 @@ fn confirm(facts: &Facts, mut held: Reading, target: &Reading) -> Result<Vec<Los
     if held.models.is_empty() {
         return Ok(Vec::new());
     }
+    // Clients can fake a shortfall only while the node serves, and only in an item that the files have.
     let is_in_files =
         |loss: &Loss| loss.all_items(|model, item| target.count(model, item).is_some());
     let is_doubtful = facts.is_rehearsal() && held.losses(target).iter().all(is_in_files);
@@ -157,7 +166,7 @@ fn confirm(facts: &Facts, mut held: Reading, target: &Reading) -> Result<Vec<Los
 /// Handles a database that may save only when it stops, so that a shortfall is no loss. Fails if the
 /// trial found no trace of a model, because it then says nothing about the real data.
 fn check_visible(facts: &Facts, held: &Reading, target: &Reading) -> Result<(), Stop> {
-    for Loss { model, .. } in target.damage_since(held) {
+    for Loss { model, .. } in held.damaged_by(target) {
         if held.has_records(&model) && facts.recount()?.has_records(&model) {
             return Err(Hold::Failed(Unknown::Blind { model }).into());
         }

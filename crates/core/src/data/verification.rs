@@ -59,7 +59,7 @@ pub(super) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Toleran
     let mut verdict = Verdict::default();
     for part in expected {
         let Expected { reading, basis, .. } = part;
-        let mut damage = actual.damage_since(reading);
+        let mut damage = reading.damaged_by(actual);
         damage.retain(|loss| reading.models.contains_key(&loss.model));
         let damaged = models_of(&damage);
         let losses = match basis {
@@ -142,13 +142,13 @@ impl Expected {
         match (&self.source, control) {
             (_, Some(control)) => {
                 control.loss(model, actual).is_none()
-                    && !models_of(&actual.newly_unread(control)).contains(model)
+                    && !models_of(&control.unread_by(actual)).contains(model)
             }
             (Some(_), None) => false,
             // Expiry must not fail a node that has no other binary or no copy to go back to.
             (None, None) => {
                 loss.all_items(|model, item| self.reading.may_expire(model, item))
-                    && !models_of(&actual.newly_unread(&self.reading)).contains(model)
+                    && !models_of(&self.reading.unread_by(actual)).contains(model)
             }
         }
     }

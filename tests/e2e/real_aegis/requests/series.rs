@@ -53,11 +53,11 @@ pub async fn recompressed_blocks_are_unread_by_the_old_version(node: &mut Node) 
     );
     let live = node.count().await;
     assert!(!live.encodings[MODEL].is_subset(&plain.encodings[MODEL]));
-    assert!(live.newly_unread(&plain).is_empty());
+    assert!(plain.unread_by(&live).is_empty());
 
     node.version = version;
     node.restart().await;
-    let unread = node.trial(&[]).await.newly_unread(&live);
+    let unread = live.unread_by(&node.trial(&[]).await);
     assert_eq!(unread.iter().any(|it| it.model == MODEL), version == OLD);
 }
 

@@ -34,11 +34,7 @@ pub(super) fn propose(facts: &Facts, copy: &CopyId) -> Result<Judgement, Stop> {
     let losses = merge(named.iter().map(loss).collect(), facts.situation.missing());
     let start = Start {
         survivors: expected.as_ref().map(|it| survivors(facts, it)),
-        restores: vec![Restore {
-            copy: copy.clone(),
-            models: Some(models),
-            expected,
-        }],
+        restores: vec![Restore::of_models(copy, models, expected)],
         ..Start::default()
     };
     Ok(Judgement { losses, start })
@@ -69,7 +65,9 @@ fn check_names(facts: &Facts, models: &BTreeSet<String>) -> Result<(), Stop> {
 fn read_copy(facts: &Facts, copy: &CopyId, models: &BTreeSet<String>) -> Result<Reading, Stop> {
     let trial = Trial::new(&Files::Copy(copy.clone()), &[facts.task.target]);
     let reading = facts.trial(trial)?.step(0).map_err(does_not_start)?;
-    let mut losses = reading.newly_unread(facts.counted().unwrap_or(&Reading::default()));
+    // A file that the live process does not read either is no reason to refuse.
+    let nothing = Reading::default();
+    let mut losses = facts.counted().unwrap_or(&nothing).unread_by(reading);
     losses.retain(|loss| models.contains(&loss.model));
     if !losses.is_empty() {
         let copy = copy.clone();

@@ -53,21 +53,26 @@ pub(super) fn propose(facts: &Facts) -> Result<Judgement, Stop> {
 /// Whether the target starts on files that are as it left them, so that it can read them.
 fn gets_own_files(facts: &Facts, copy: Option<&CopyId>) -> Result<bool, Stop> {
     let is_writer = facts.writer == facts.task.target;
-    // Unchanged files say nothing about a model that is saved only later.
-    let has_unsaved_model = facts.counted().is_some_and(|live| {
-        let mut states = live.states.iter();
-        states.any(|(model, state)| state.saves_late && live.has_records(model))
-    });
-    let may_equal_copy = is_writer || !has_unsaved_model;
-    Ok(match (&facts.situation, copy) {
+    match facts.situation {
         // A running process has not left its files yet, and may hold records that they lack.
-        (Situation::Verified, _) => is_writer && facts.live == Live::Stopped,
+        Situation::Verified => Ok(is_writer && facts.live == Live::Stopped),
         // The start first restores the origin's copy, which the target wrote.
-        (Situation::Fenced { .. }, _) if is_writer => true,
+        Situation::Fenced { .. } if is_writer => Ok(true),
         // After any other unverified start, only the target's own copy can show that nothing changed.
-        (_, Some(copy)) => may_equal_copy && facts.changed_since(copy)?.is_empty(),
-        (_, None) => false,
-    })
+        Situation::Fenced { .. } | Situation::Exposed { .. } => match copy {
+            None => Ok(false),
+            // Files that equal the copy now will not once the process stops: it then saves these
+            // records in its own format. That is harmless only if it is the target itself.
+            Some(_) if !is_writer && facts.counted().is_some_and(saves_at_stop) => Ok(false),
+            Some(copy) => Ok(facts.changed_since(copy)?.is_empty()),
+        },
+    }
+}
+
+/// Whether the process has records that may reach the files only when it stops.
+fn saves_at_stop(live: &Reading) -> bool {
+    let mut states = live.states.iter();
+    states.any(|(model, state)| state.saves_late && live.has_records(model))
 }
 
 /// Proposes to restore exactly the models that `--accept-loss` covers.
@@ -79,11 +84,7 @@ fn without_trial(facts: &Facts, copy: Option<&CopyId>) -> Judgement {
     };
     let changes = uncounted_changes(&explicitly_named(facts, &models));
     let mut start = Start::default();
-    start.restores.push(Restore {
-        copy: copy.clone(),
-        models: Some(models),
-        expected: None,
-    });
+    start.restores.push(Restore::of_models(copy, models, None));
     let losses = merge(changes, missing);
     Judgement { losses, start }
 }
@@ -165,7 +166,8 @@ fn restore_unreadable(
     unreadable: Vec<Loss>,
 ) -> Result<(Option<Restore>, Vec<Loss>), Stop> {
     let (models, unrestorable) = match (target, copy) {
-        (_, None) => (BTreeSet::new(), unreadable),
+        // There is nothing to restore from.
+        (Ok(_) | Err(_), None) => (BTreeSet::new(), unreadable),
         // Any file that has changed may be the cause.
         (Err(_), Some(copy)) => (facts.changed_since(copy)?, Vec::new()),
         (Ok(reading), Some(_)) => {
@@ -178,14 +180,11 @@ fn restore_unreadable(
         }
     };
     let Some(copy) = copy.filter(|_| !models.is_empty()) else {
+        // The files stay as they are, so a target that failed on them would fail again.
         target.map_err(does_not_start)?;
         return Ok((None, unrestorable));
     };
     let (target_on_copy, losses) = evidence::cost_of_restore(facts, copy, &models, target.ok())?;
-    let restore = Restore {
-        copy: copy.clone(),
-        models: Some(models),
-        expected: Some(target_on_copy.clone()),
-    };
+    let restore = Restore::of_models(copy, models, Some(target_on_copy.clone()));
     Ok((Some(restore), merge(losses, unrestorable)))
 }

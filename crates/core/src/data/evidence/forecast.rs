@@ -23,6 +23,8 @@ pub fn rollback(
         return Ok(vec![Finding::RollbackWouldLose(Vec::new())]);
     };
     let losses = unread_by_old(facts, new, old)?;
+    // A file that was already unread before the update does not prevent a conversion. Without a live
+    // count, the writer's trial shows those files, if it ran anyway.
     let before = match facts.counted() {
         None if compares_values(facts) => writer_then_target(facts)?.step(0).ok(),
         live => live,
@@ -51,7 +53,7 @@ fn unread_by_old(facts: &Facts, new: &Reading, old: &Reading) -> Result<Vec<Loss
                 facts.confirming_trial(&[facts.task.target, facts.writer], &loss.model)?
             && let (Ok(later), Ok(old_again)) = (again.step(0), again.step(1))
         {
-            losses.extend(shrunk_without_expiry([new, old], later).loss(&loss.model, old_again));
+            losses.extend(shrunk_without_expiry(new, old, later).loss(&loss.model, old_again));
         } else {
             losses.push(loss);
         }

@@ -17,13 +17,10 @@
 //!
 //! | Term | Call | In `after` |
 //! |---|---|---|
-//! | Hidden records | `after.newly_hidden(before)` | The binary lacks a model in which `before` counted records |
-//! | Ignored files | `after.newly_ignored(before)` | The binary lacks a model whose files have content |
-//! | Unread files | `after.newly_unread(before)` | The binary has the model, but gets no record from these files |
-//! | Damage | `after.damage_since(before)` | Files are unread, or a model is empty and no file confirms that |
-//!
-//! Plain differences run in time order, like a subtraction: `before.losses(after)`, and likewise
-//! `loss`, `changed_values` and `emptied_by`.
+//! | Hidden records | `before.hidden_by(after)` | The binary lacks a model in which `before` counted records |
+//! | Ignored files | `before.ignored_by(after)` | The binary lacks a model whose files have content |
+//! | Unread files | `before.unread_by(after)` | The binary has the model, but gets no record from these files |
+//! | Damage | `before.damaged_by(after)` | Files are unread, or a model is empty and no file confirms that |
 
 mod forecast;
 mod restore_cost;
@@ -94,6 +91,11 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
     })
 }
 
+pub(super) fn does_not_start(detail: &str) -> Hold {
+    let detail = detail.to_owned();
+    Hold::DoesNotStart { detail }
+}
+
 fn hold_for_torn(model: &str) -> Stop {
     let model = model.to_owned();
     Hold::NotRehearsed(Unknown::Torn { model }).into()
@@ -102,6 +104,8 @@ fn hold_for_torn(model: &str) -> Stop {
 /// Returns what only the live process holds, for a rollback that needs no trial otherwise. Unchanged
 /// files say nothing about those records. The rollback proceeds if the trial cannot run.
 pub(super) fn only_unsaved(facts: &Facts) -> Result<Vec<Loss>, Stop> {
+    // Only a regular save tells a record that is never saved from one that is not saved yet. Waiting
+    // for that save is left to the rehearsal, while the node still serves.
     let can_check = facts.layout.saves_regularly && facts.counted().is_some();
     if !can_check || !facts.is_rehearsal() || facts.task.policy.skip_rehearsal {
         return Ok(Vec::new());

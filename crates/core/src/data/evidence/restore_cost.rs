@@ -13,10 +13,10 @@
 
 use std::collections::BTreeSet;
 
+use super::does_not_start;
 use crate::data::copy::CopyId;
 use crate::data::facts::{Facts, Files, Stop, Trial};
 use crate::data::reading::{Amount, Loss, Reading, models_of};
-use crate::data::reasons::Hold;
 
 /// Compares the content of `models` in the files with that in `copy`. The same binary hashes both,
 /// so the file format does not matter. Returns `target_on_copy` and the losses.
@@ -34,10 +34,9 @@ pub fn cost_of_restore<'a>(
     };
     let (both, writer) = ([facts.task.target, facts.writer], [facts.writer]);
     let on_copy = hashing(&Files::Copy(copy.clone()), &both)?;
-    let target_on_copy = on_copy.step(0).map_err(|detail| Hold::DoesNotStart {
-        detail: detail.to_owned(),
-    })?;
+    let target_on_copy = on_copy.step(0).map_err(does_not_start)?;
     let writer_on_copy = on_copy.step(1).ok();
+    // Without the writer's reading of the copy, a trial on the files has nothing to be compared with.
     let writer_on_files = match writer_on_copy {
         Some(_) => hashing(&facts.files(), &writer)?.step(0).ok(),
         None => None,
@@ -58,7 +57,7 @@ pub fn cost_of_restore<'a>(
     // These checks concern the files. A process can hold records that they lack, so `live` comes last.
     if let Some(in_files) = writer_on_files.or(live) {
         // These files are named, because an operator who repairs them may need no restore.
-        let mut unread = in_files.newly_unread(target_on_copy);
+        let mut unread = target_on_copy.unread_by(in_files);
         unread.retain(|file| losses.iter().any(|loss| loss.model == file.model));
         losses.extend(unread);
         // Restoring identical files does not make the target read more of them.
@@ -83,7 +82,7 @@ fn is_proven_equal(
         && live.is_none_or(|live| live.items(model) == writer_on_files.items(model))
         && (writer_on_copy.has_records(model) || live.is_some());
     // A file that yields nothing may still hold what clients wrote.
-    let has_unread_file = models_of(&writer_on_files.newly_unread(writer_on_copy)).contains(model);
+    let has_unread_file = models_of(&writer_on_copy.unread_by(writer_on_files)).contains(model);
     reads_all && !has_unread_file && writer_on_copy.has_same_records(model, writer_on_files)
 }
 
@@ -96,10 +95,7 @@ fn discarded_changes(
 ) -> Loss {
     let now = now.and_then(|now| now.total_with_expiring(model));
     let copy = target_on_copy.total_with_expiring(model);
-    let none = BTreeSet::new();
-    let unread_now = target_on_files.and_then(|it| it.unread_files.get(model));
-    let unread_in_copy = target_on_copy.unread_files.get(model).unwrap_or(&none);
-    let newly_unread = unread_now.unwrap_or(&none).difference(unread_in_copy);
-    let unread = newly_unread.cloned().collect();
+    let unread = target_on_files.map(|it| target_on_copy.files_unread_by(model, it));
+    let unread = unread.unwrap_or_default();
     Loss::new(model, Amount::Changes { now, copy, unread })
 }

@@ -7,7 +7,7 @@
 //! | Otherwise | Target |
 
 use crate::data::facts::{Facts, Stop, Trial, TrialOutcome};
-use crate::data::reading::Reading;
+use crate::data::reading::{Loss, Reading};
 use crate::data::situation::Situation;
 
 /// In the rehearsal of an update, the old binary runs after the new one, to forecast a rollback.
@@ -39,12 +39,10 @@ pub fn target_trial(facts: &Facts) -> Result<(&TrialOutcome, usize), Stop> {
     if forecasts_rollback(facts) && compares_values(facts) && facts.situation == Situation::Verified
     {
         let pair = writer_then_target(facts)?;
-        let is_intact = |writer: &Reading| {
-            let damage = writer.damage_since(facts.earlier.as_ref().unwrap_or(&Reading::default()));
-            damage
-                .iter()
-                .all(|loss| facts.layout.in_memory.contains(&loss.model))
-        };
+        let earlier = facts.earlier.clone().unwrap_or_default();
+        // No trial finds the models in memory, so their absence is no damage.
+        let is_in_memory = |loss: &Loss| facts.layout.in_memory.contains(&loss.model);
+        let is_intact = |writer: &Reading| earlier.damaged_by(writer).iter().all(is_in_memory);
         if pair.step(0).is_ok_and(is_intact) {
             return Ok((pair, 1));
         }

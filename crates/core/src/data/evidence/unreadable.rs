@@ -45,6 +45,8 @@ enum Case<'a> {
     /// What the writer read, and what the target read after it, if it started then.
     WriterReads(&'a Reading, Option<&'a Reading>),
     NoOtherReader,
+    /// The writer does not start, and clients still change the live count. Refusing on that count
+    /// could block the rollback of a broken binary, so the drained node is tried again.
     AwaitsDrain,
     OnlyLiveCount(&'a Reading),
 }
@@ -91,14 +93,15 @@ pub fn find(facts: &Facts, target: &Reading, torn: &BTreeSet<String>) -> Result<
         Case::OnlyLiveCount(live) => confirmed_by_recount(facts, live, target)?,
     };
     let unread_files = match (facts.counted(), case) {
-        (Some(live), _) => merge(target.newly_hidden(live), target.newly_unread(live)),
-        (None, Case::WriterReads(writer, _)) => target.newly_unread(writer),
+        (Some(live), _) => merge(live.hidden_by(target), live.unread_by(target)),
+        (None, Case::WriterReads(writer, _)) => writer.unread_by(target),
         // `damage` has reported them.
         (None, _) => Vec::new(),
     };
     let is_torn = |model: &str| torn.contains(model);
     let unsaved = match case {
-        Case::WriterReads(writer, _) => unsaved::find(facts, [target, writer], is_torn)?,
+        Case::WriterReads(writer, _) => unsaved::find(facts, target, writer, is_torn)?,
+        // Only the writer can tell a record that is not in the files from one that the target skips.
         _ => Vec::new(),
     };
     Ok(Shortfall {
@@ -169,15 +172,23 @@ fn lost_by_unverified_binary(
 
 /// Returns the damage that the target finds in the stored models. This is all that can be known if the
 /// writer cannot be asked, or may itself have lost the data.
+///
+/// Damage from before the update is no loss, so the target is compared with the best baseline there is:
+///
+/// | Baseline, in order | Reported |
+/// |---|---|
+/// | The last verified reading | Newly unread or ignored files, and models that have vanished |
+/// | A trial of the newest copy | Newly unread or ignored files. The copy's age is unbounded, so its counts are not used |
+/// | None | Every unread or ignored file |
 fn damage(facts: &Facts, target: &Reading) -> Result<Vec<Loss>, Stop> {
-    let nothing = Reading::default();
-    let earlier = facts.earlier.as_ref().unwrap_or(&nothing);
-    let mut damage = merge(target.damage_since(earlier), target.newly_ignored(earlier));
-    // Without an earlier count, only a copy shows which files were unreadable before the update.
-    let may_be_old_damage = facts.earlier.is_none() && !damage.is_empty();
-    if may_be_old_damage && let Some(before) = read_newest_copy(facts)? {
-        damage = merge(target.newly_unread(before), target.newly_ignored(before));
-    }
+    let bad_files = |before: &Reading| merge(before.unread_by(target), before.ignored_by(target));
+    let all_bad_files = bad_files(&Reading::default());
+    let mut damage = match &facts.earlier {
+        Some(earlier) => merge(earlier.damaged_by(target), earlier.ignored_by(target)),
+        // The copy could only excuse a bad file, so its trial is not needed.
+        None if all_bad_files.is_empty() => Vec::new(),
+        None => read_newest_copy(facts)?.map_or(all_bad_files, bad_files),
+    };
     damage.retain(|loss| is_stored(facts, loss));
     Ok(damage)
 }
@@ -213,7 +224,7 @@ fn compare(facts: &Facts, writer: &Reading, target: &Reading) -> Result<Vec<Loss
             && let Ok(writer_again) = read_again(facts.writer)?.step(0)
             && let Ok(target_again) = read_again(facts.task.target)?.step(0)
         {
-            let expected = shrunk_without_expiry([writer, target], writer_again);
+            let expected = shrunk_without_expiry(writer, target, writer_again);
             losses.extend(expected.loss(&loss.model, target_again));
         } else {
             losses.push(loss);
@@ -225,13 +236,13 @@ fn compare(facts: &Facts, writer: &Reading, target: &Reading) -> Result<Vec<Loss
 
 /// Returns the items of `later` that shrank between two earlier readings, unless they have lost their
 /// oldest record since. Expiry then explains the lower count, even if it repeats.
-pub fn shrunk_without_expiry([first, second]: [&Reading; 2], later: &Reading) -> Reading {
+pub fn shrunk_without_expiry(first: &Reading, second: &Reading, later: &Reading) -> Reading {
     let mut part = later.clone();
     part.retain(|model, item, _| {
-        let [oldest_then, oldest_now] = [first, later].map(|it| it.oldest.get(model)?.get(item));
-        let [before, after] = [first, second].map(|it| it.count(model, item));
+        let oldest = |it: &Reading| it.oldest.get(model)?.get(item).copied();
+        let (before, after) = (first.count(model, item), second.count(model, item));
         let has_shrunk = before.is_some_and(|before| after.is_none_or(|after| after < before));
-        let is_expiring = match (oldest_then, oldest_now) {
+        let is_expiring = match (oldest(first), oldest(later)) {
             (Some(then), Some(now)) => now > then,
             // The item has records that expire, and nothing shows that its oldest one has stayed.
             (None, Some(_)) => true,

@@ -45,33 +45,32 @@ impl Reading {
             || self.models.contains_key(model))
     }
 
-    /// Returns the records in `earlier` of the models that this binary lacks. No trial needs to confirm
+    /// Returns the records of the models that the binary of `later` lacks. No trial needs to confirm
     /// this loss, and none could before the records are saved.
-    pub fn newly_hidden(&self, earlier: &Self) -> Vec<Loss> {
-        let mut losses = earlier.losses(self);
-        losses.retain(|loss| self.lacks(&loss.model));
+    pub fn hidden_by(&self, later: &Self) -> Vec<Loss> {
+        let mut losses = self.losses(later);
+        losses.retain(|loss| later.lacks(&loss.model));
         losses
     }
 
-    /// Returns the files with content of the models that this binary lacks, unless the binary of
-    /// `earlier` is known to have ignored them too.
-    pub fn newly_ignored(&self, earlier: &Self) -> Vec<Loss> {
+    /// Returns the files with content of the models that the binary of `later` lacks, unless this
+    /// binary is known to have ignored them too.
+    pub fn ignored_by(&self, later: &Self) -> Vec<Loss> {
         let loss = |model: &String| {
-            let files = self.ignored_files(model)?;
-            (earlier.ignored_files(model) != Some(files))
+            let files = later.ignored_files(model)?;
+            (self.ignored_files(model) != Some(files))
                 .then(|| Loss::new(model, Amount::Files(files.iter().cloned().collect())))
         };
-        self.states.keys().filter_map(loss).collect()
+        later.states.keys().filter_map(loss).collect()
     }
 
     /// Returns the files that the next binary of a trial has emptied, of the models that this one could
     /// not count. Nothing else checks them.
     pub fn emptied_by(&self, next: &Self) -> Vec<Loss> {
         let loss = |model: &String| {
-            let [before, after] =
-                [self, next].map(|it| it.states.get(model)?.filled_at_stop.as_ref());
-            let files = Vec::from_iter(before? - after?);
-            (!files.is_empty()).then(|| Loss::new(model, Amount::Files(files)))
+            let before = self.states.get(model)?.filled_at_stop.as_ref()?;
+            let after = next.states.get(model)?.filled_at_stop.as_ref()?;
+            Loss::of_files(model, Vec::from_iter(before - after))
         };
         let uncounted = self.states.keys().filter(|it| self.items(it).is_none());
         uncounted.filter_map(loss).collect()
@@ -142,7 +141,7 @@ mod tests {
     #[test]
     fn missing_route_hides_only_a_model_with_records() {
         let target = seeking("keys=1", false);
-        let hidden = |live| text(target.newly_hidden(&reading(live)));
+        let hidden = |live| text(reading(live).hidden_by(&target));
         assert_eq!(hidden("objects/a=5 keys=2"), ["objects: 5 of 5 (a)"]);
         assert!(hidden("objects/a=0 keys=2").is_empty());
     }
@@ -151,13 +150,13 @@ mod tests {
     fn model_that_the_host_did_not_look_for_is_unknown() {
         let stored = r#"{"models":{"keys":{"Exact":{"keys":1}}}}"#;
         let stored: Reading = serde_json::from_str(stored).unwrap();
-        assert!(stored.newly_hidden(&reading("objects/a=5")).is_empty());
+        assert!(reading("objects/a=5").hidden_by(&stored).is_empty());
         let now = seeking("keys=1", true);
         assert_eq!(
-            text(now.newly_ignored(&stored)),
+            text(stored.ignored_by(&now)),
             ["objects: all in objects.ncb"]
         );
-        assert!(now.newly_ignored(&now).is_empty());
+        assert!(now.ignored_by(&now).is_empty());
         // An operator has removed this model from the configuration.
         assert!(reading("queues=3").losses(&now).is_empty());
     }
