@@ -129,20 +129,16 @@ impl Protector {
             self.adapter.check_restorable("--restore-copy")?;
         }
         let mut session = Session::open(self).await.map_err(Hold::Failed)?;
-        if let DataEffect::Rehearse(task) | DataEffect::Protect(task) = effect
-            && task.is_rollback
-            && !session.state.records.is_checked()
-        {
-            let usable = session.check_whole_copy_is_usable(task.target).await;
-            usable.map_err(Hold::Failed)?;
-        }
         session.is_rehearsal = matches!(effect, DataEffect::Rehearse(_));
         session.is_comparison = *effect == DataEffect::Compare;
         let mut settings_notes = Vec::new();
-        if let DataEffect::Rehearse(task) | DataEffect::Protect(task) = effect
-            && let Some(intent) = intent.filter(|_| !task.is_rollback)
-        {
-            settings_notes = Box::pin(session.stage_settings(task, intent)).await?;
+        if let DataEffect::Rehearse(task) | DataEffect::Protect(task) = effect {
+            if task.is_rollback && !session.state.records.is_checked() {
+                let usable = session.check_whole_copy_is_usable(task.target).await;
+                usable.map_err(Hold::Failed)?;
+            } else if let Some(intent) = intent.filter(|_| !task.is_rollback) {
+                settings_notes = Box::pin(session.stage_settings(task, intent)).await?;
+            }
         }
         let mut outcome = match effect {
             DataEffect::Rehearse(task) => {

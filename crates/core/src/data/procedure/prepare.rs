@@ -34,11 +34,8 @@ pub struct Prepared {
 
 /// Finds out, while the node serves, whether the task would be refused.
 pub async fn rehearse(host: &mut impl DataHost, task: &DataTask) -> Result<Prepared, Hold> {
-    let stored = host.load().await?;
-    let mut records = stored.clone();
-    // The results of an earlier rehearsal must not be reused.
-    (records.rehearsed, records.readable) = (None, None);
-    records.file_history.cleared = None;
+    let records = host.load().await?;
+    let stored = records.clone();
     let mut step = Step { host, records };
     let result = step.rehearse(task).await;
     step.conclude(&stored, task, result).await
@@ -55,6 +52,10 @@ pub async fn protect(host: &mut impl DataHost, task: &DataTask) -> Result<Prepar
 
 impl<H: DataHost> Step<'_, H> {
     async fn rehearse(&mut self, task: &DataTask) -> Result<Prepared, Hold> {
+        // The results of an earlier rehearsal must not be reused.
+        self.records.rehearsed = None;
+        self.records.readable = None;
+        self.records.file_history.cleared = None;
         let process = self.begin().await?;
         if self.records.is_uncountable {
             return self.rehearse_uncountable(task).await;

@@ -180,8 +180,7 @@ impl<H: DataHost> Step<'_, H> {
     async fn decide_again(&mut self, task: &DataTask, process: Process) -> Result<Start, Hold> {
         let facts = self.observe(task, process, Sampling::Once).await?;
         let decided = answer(self.host, facts, decide).await;
-        let decided = decided.map(|(start, _)| start);
-        let mut start = self.record_refusal(task, decided).await?;
+        let (mut start, _) = self.record_refusal(task, decided).await?;
         // Findings are only notes for the operator: a loss without consent was refused above. `protect`
         // has returned the notes of a planned task, so these would repeat them with other figures.
         // `verify` still reports the restored models and any count that is lower than expected.
@@ -190,11 +189,11 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     /// Stores why a rollback was refused, for `status`.
-    async fn record_refusal(
+    async fn record_refusal<T>(
         &mut self,
         task: &DataTask,
-        decided: Result<Start, Hold>,
-    ) -> Result<Start, Hold> {
+        decided: Result<T, Hold>,
+    ) -> Result<T, Hold> {
         if let Err(hold) = &decided {
             self.records.refused_rollback = task.is_rollback.then(|| hold.clone());
             self.store().await?;
