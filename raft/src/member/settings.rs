@@ -52,23 +52,11 @@ impl Timing {
         election_min_ms: 500,
         election_max_ms: 1_000,
     };
-    /// For several zones, with round trips of tens of milliseconds.
-    pub const WAN: Timing = Timing {
-        heartbeat_ms: 250,
-        election_min_ms: 1_000,
-        election_max_ms: 2_000,
-    };
 
     /// Returns the timeout for a replication request. A follower that takes longer to store entries
     /// counts as unreachable.
     pub(super) fn append_timeout(&self) -> Duration {
         Duration::from_millis(self.election_min_ms)
-    }
-
-    /// Returns the longest time without a leader if nothing else fails: a follower's lease of
-    /// `election_max_ms`, a random timeout of up to the same length, and one round of voting.
-    pub fn max_election_time(&self) -> Duration {
-        Duration::from_millis(self.election_max_ms * 3)
     }
 }
 

@@ -83,12 +83,7 @@ impl ServiceBackend for CommandBackend {
     }
 
     fn stop(&self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move {
-            Err(Error::Manager {
-                manager: self.name(),
-                why: STOP_UNSUPPORTED.to_owned(),
-            })
-        })
+        Box::pin(async move { Err(Error::manager(self.name(), STOP_UNSUPPORTED)) })
     }
 
     fn status_cache_ttl(&self) -> Duration {

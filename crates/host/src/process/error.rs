@@ -48,6 +48,11 @@ pub enum Error {
 }
 
 impl Error {
+    pub(crate) fn manager(manager: impl Into<String>, why: impl Into<String>) -> Self {
+        let (manager, why) = (manager.into(), why.into());
+        Self::Manager { manager, why }
+    }
+
     /// Returns the failure class that is reported to the cluster.
     pub fn class(&self) -> Class {
         match self {

@@ -69,11 +69,8 @@ pub trait ServiceBackend: Send + Sync + 'static {
 
     /// Returns the last lines of the database's log, if the manager keeps one.
     fn log_tail(&self, _lines: usize) -> BoxFuture<'_, Result<String, Error>> {
-        let (manager, why) = (
-            self.name(),
-            "the database's log is not available".to_owned(),
-        );
-        Box::pin(async { Err(Error::Manager { manager, why }) })
+        let error = Error::manager(self.name(), "the database's log is not available");
+        Box::pin(async { Err(error) })
     }
 
     /// Returns the command with which an operator starts the database.
@@ -307,10 +304,7 @@ impl ExternalManager {
         }
         let why = describe_move(process.pid, &actual);
         self.cache().status = None;
-        Err(Error::Manager {
-            manager: self.backend.name(),
-            why,
-        })
+        Err(Error::manager(self.backend.name(), why))
     }
 
     fn cache(&self) -> MutexGuard<'_, Cache> {
@@ -357,10 +351,10 @@ impl ExternalManager {
         let StopMethod { command, node, .. } = &self.stop_method;
         match subprocess::run(command, node, "", time_limit).await {
             // A client may report an error just because the database has exited.
-            Err(error) if identity.is_running() => Err(Error::Manager {
-                manager: self.backend.name(),
-                why: format!("hook stop failed: {error}"),
-            }),
+            Err(error) if identity.is_running() => Err(Error::manager(
+                self.backend.name(),
+                format!("hook stop failed: {error}"),
+            )),
             _ => self.stop_record.write(identity, time_limit).await,
         }
     }
@@ -455,10 +449,10 @@ impl ExternalManager {
     fn start_error(&self, status: ServiceStatus, symptom: &str) -> Error {
         let manager = self.backend.name();
         match status.setup_failure {
-            Some(why) => Error::Manager {
+            Some(why) => Error::manager(
                 manager,
-                why: format!("the database was not started, because {why}"),
-            },
+                format!("the database was not started, because {why}"),
+            ),
             None => Error::StartFailed {
                 why: format!("{manager} {symptom}"),
             },
@@ -533,10 +527,7 @@ impl ProcessManager for ExternalManager {
         Box::pin(async move {
             match self.refresh_status().await?.stop_blocker {
                 None => Ok(()),
-                Some(why) => Err(Error::Manager {
-                    manager: self.backend.name(),
-                    why,
-                }),
+                Some(why) => Err(Error::manager(self.backend.name(), why)),
             }
         })
     }
@@ -671,18 +662,15 @@ pub async fn run(manager: &str, command: Command) -> Result<String, Error> {
     }
     let (program, status) = (program.display(), output.status);
     let stderr = String::from_utf8_lossy(&output.stderr);
-    Err(Error::Manager {
-        manager: manager.to_owned(),
-        why: format!("`{program}` failed ({status}): {}", stderr.trim()),
-    })
+    Err(Error::manager(
+        manager,
+        format!("`{program}` failed ({status}): {}", stderr.trim()),
+    ))
 }
 
 /// Runs a command with a timeout, and leaves its exit status for the caller to interpret.
 pub(crate) async fn run_unchecked(manager: &str, mut command: Command) -> Result<Output, Error> {
-    let manager_error = |why: String| Error::Manager {
-        manager: manager.to_owned(),
-        why,
-    };
+    let manager_error = |why: String| Error::manager(manager, why);
     let output = crate::system::output::capture(&mut command);
     let program = command.as_std().get_program().display();
     timeout(COMMAND_TIMEOUT, output)

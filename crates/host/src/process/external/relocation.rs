@@ -52,10 +52,10 @@ impl ExternalManager {
                     describe_unmovable(program),
                     self.install.program().display(),
                 );
-                Err(Error::Manager {
-                    manager: self.backend.name(),
-                    why: format!("{cause}; make the service start {own}"),
-                })
+                Err(Error::manager(
+                    self.backend.name(),
+                    format!("{cause}; make the service start {own}"),
+                ))
             }
             Relocation::Systemd { .. } => Ok(false),
             Relocation::Pm2 { name, home } => {

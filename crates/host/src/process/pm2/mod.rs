@@ -191,10 +191,7 @@ impl Pm2 {
     }
 
     fn error(&self, why: String) -> Error {
-        Error::Manager {
-            manager: self.name(),
-            why,
-        }
+        Error::manager(self.name(), why)
     }
 
     fn parse_process_list(&self, output: &str) -> Result<ServiceStatus, Error> {

@@ -112,10 +112,7 @@ impl Systemd {
             "masked" => format!("the unit is masked; run `systemctl unmask {}`", self.unit),
             state => format!("unit not found ({state}); check `database.unit`"),
         };
-        Err(Error::Manager {
-            manager: self.name(),
-            why,
-        })
+        Err(Error::manager(self.name(), why))
     }
 }
 
