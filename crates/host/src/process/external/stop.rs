@@ -1,0 +1,112 @@
+//! Stops the database with a signal, with the `stop` hook or through its manager.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{ExternalManager, POLL_INTERVAL};
+use crate::process::systemd::stop_guard::StopGuard;
+use crate::process::{Error, ProcessIdentity, ProcessManager as _, StopMethod, subprocess};
+use crate::storage::files::io_context;
+
+impl ExternalManager {
+    /// See `ProcessManager::stop`.
+    pub(super) async fn stop_and_wait(
+        &self,
+        stop_timeout: Duration,
+        stays_down: bool,
+    ) -> Result<(), Error> {
+        let Some(identity) = self.find().await? else {
+            self.dependents.record(&*self.backend, None).await?;
+            // The manager may be about to restart the database.
+            return if stays_down {
+                self.backend.stop().await
+            } else if self.install.shared().is_some() || self.has_edit() {
+                self.restart_changed(&self.refresh_status().await?)
+                    .await
+                    .map(drop)
+            } else {
+                Ok(())
+            };
+        };
+        let started = Instant::now();
+        if stays_down || self.stop_method.command.is_empty() {
+            self.request_stop(identity, stop_timeout, stays_down)
+                .await?;
+        } else {
+            self.run_stop_hook(identity, stop_timeout).await?;
+        }
+        let time_left = stop_timeout.saturating_sub(started.elapsed());
+        let wait_for_exit = async {
+            while identity.is_running() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let on_timeout = |_| Error::StillStopping {
+            timeout: stop_timeout,
+        };
+        timeout(time_left, wait_for_exit).await.map_err(on_timeout)
+    }
+
+    /// Runs the `stop` hook. Unlike a signal, it can fail, so every attempt runs it again.
+    async fn run_stop_hook(
+        &self,
+        identity: ProcessIdentity,
+        time_limit: Duration,
+    ) -> Result<(), Error> {
+        let StopMethod { command, node, .. } = &self.stop_method;
+        match subprocess::run(command, node, "", time_limit).await {
+            // A client may report an error just because the database has exited.
+            Err(error) if identity.is_running() => Err(Error::manager(
+                self.backend.name(),
+                format!("hook stop failed: {error}"),
+            )),
+            _ => self.stop_record.write(identity, time_limit).await,
+        }
+    }
+
+    /// Asks the process to stop, unless it has been asked already. If `stays_down` is set, the
+    /// manager must not restart it.
+    pub(super) async fn request_stop(
+        &self,
+        identity: ProcessIdentity,
+        time_limit: Duration,
+        stays_down: bool,
+    ) -> Result<(), Error> {
+        if self.stop_record.process().await == Some(identity) {
+            return Ok(());
+        }
+        let status = self.refresh_status().await?;
+        // The plan failed to extend the timeout, so systemd could kill the database.
+        let is_unguarded = status.missing_guard == Some(StopGuard::LongerTimeout);
+        if is_unguarded && stays_down {
+            self.check_can_stay_stopped().await?;
+        }
+        self.dependents
+            .record(&*self.backend, Some(identity))
+            .await?;
+        self.stop_record.write(identity, time_limit).await?;
+        let stop = async {
+            match status.auto_restart || is_unguarded {
+                _ if stays_down => self.backend.stop().await,
+                _ if self.restart_changed(&status).await? => Ok(()),
+                true => identity
+                    .signal(self.stop_method.signal.to_signal())
+                    .map_err(|error| {
+                        Error::Io(io_context("signal", "the database".as_ref())(error))
+                    }),
+                false => match self.backend.restart().await {
+                    // The command can time out just before the process exits. `start` checks the rest.
+                    Err(_) if !identity.is_running() => Ok(()),
+                    result => result,
+                },
+            }
+        };
+        let result = stop.await;
+        if result.is_err() {
+            // With the record in place, the next attempt would only wait.
+            self.stop_record.remove().await?;
+        }
+        result
+    }
+}
