@@ -3,7 +3,7 @@
 //! An edit is a difference between two of the daemon's own evaluations. A difference from PM2's entry
 //! is not one, because the operator's shell may have given the file other values.
 
-use std::path::PathBuf;
+use std::path::Path;
 
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::settings::{Edit, FileEdit, Settings};
@@ -14,7 +14,7 @@ use crate::helper::Job;
 use crate::process::pm2::StoredApp;
 use crate::process::pm2::ecosystem::{Evaluation, EvaluationError};
 use crate::protection::launcher::Helper;
-use crate::storage::files::run_blocking;
+use crate::storage::files::{self, run_blocking};
 use crate::storage::json_file;
 
 /// In the helper's directory, the evaluation with which later ones are compared.
@@ -37,8 +37,8 @@ pub(super) async fn find_edit(
     let current: Result<Evaluation, EvaluationError> = helper.run(job).await.map_err(failed)?;
     let current = current.map_err(|why| failed(Unknown::unavailable(why.to_string())))?;
     let own = helper.directory.join(BASELINE_FILE);
-    let read = |path: PathBuf| json_file::read::<Evaluation>(&path).ok()?;
-    let baseline = run_blocking(move || read(own).or_else(|| read(file.adopted))).await;
+    let baseline = run_blocking(move || read_baseline(&own, &file.adopted)).await;
+    let baseline = baseline.map_err(Note::UnreadableBaseline)?;
     let earlier = baseline.clone().unwrap_or_else(|| current.clone());
     let found = compare(&earlier, &current, &stored.settings);
     // This is the first evaluation, or the operator has applied every edit by hand.
@@ -60,6 +60,17 @@ pub(super) async fn find_edit(
         current: current.into(),
     };
     Ok((source, found.edit, notes.into_iter().flatten().collect()))
+}
+
+/// Returns the daemon's own baseline, or the one from `adopt` if the daemon has recorded none.
+///
+/// An unreadable baseline is an error. Comparing with an older one, or with none, would miss edits
+/// and then record the edited file as the baseline.
+fn read_baseline(own: &Path, adopted: &Path) -> Result<Option<Evaluation>, files::Error> {
+    match json_file::read(own)? {
+        Some(baseline) => Ok(Some(baseline)),
+        None => json_file::read(adopted),
+    }
 }
 
 pub(super) async fn set_baseline(helper: &Helper, evaluation: &Evaluation) -> Result<(), Unknown> {
@@ -127,6 +138,25 @@ mod tests {
             "computed": computed,
         }))
         .unwrap()
+    }
+
+    #[test]
+    fn damaged_baseline_is_an_error_until_it_is_deleted() {
+        let directory = tempfile::tempdir().unwrap();
+        let [own, adopted] = ["own", "adopted"].map(|name| directory.path().join(name));
+        let read = || read_baseline(&own, &adopted).map_err(|error| error.path);
+        let intact = file(json!({"A": "1"}), json!({}), &[]);
+        assert!(read() == Ok(None));
+        for (damaged, other) in [(&own, &adopted), (&adopted, &own)] {
+            std::fs::write(damaged, "{").unwrap();
+            assert!(read() == Err(damaged.clone()));
+            // The daemon's own baseline takes precedence, whether or not it is intact.
+            json_file::write(other, &intact).unwrap();
+            assert_eq!(read().is_err(), damaged == &own);
+            std::fs::remove_file(damaged).unwrap();
+            assert!(read() == Ok(Some(intact.clone())));
+            std::fs::remove_file(other).unwrap();
+        }
     }
 
     #[test]

@@ -11,6 +11,7 @@ use super::next::{NextStart, Source};
 use crate::process::pm2::App;
 use crate::process::systemd::shell_quote;
 use crate::process::{self, Hidden, pm2_shell_command};
+use crate::storage::files;
 
 const MOVE_ADVICE: &str = "Revert the edit, or see docs/reference/settings.md to move the node";
 
@@ -33,6 +34,12 @@ pub(crate) enum Note {
          `database.ecosystem_file`", .path.display()
     )]
     NotEvaluated { path: PathBuf, why: Unknown },
+    /// Omits the parser's message, which can quote the value of a variable.
+    #[error(
+        "edits of the ecosystem file cannot be detected, so none is applied: {0}. Delete that file, revert \
+         any pending edit, run `aegis-updates restart` and answer no, then edit again"
+    )]
+    UnreadableBaseline(files::Error),
     #[error("a plan cannot apply the edit of {} in the ecosystem file", quote_keys(.0))]
     NotApplied(BTreeSet<String>, ByHand),
     #[error(

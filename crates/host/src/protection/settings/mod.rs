@@ -105,7 +105,8 @@ impl Session<'_> {
                 Note::Hidden(why @ Hidden::MissingFile(_)) => {
                     return Err(Refusal::CannotStart(why));
                 }
-                Note::NotEvaluated { .. } if allows_drift => {
+                // Only a plan that asks for the edits is refused. Any other keeps PM2's settings.
+                Note::NotEvaluated { .. } | Note::UnreadableBaseline(_) if allows_drift => {
                     return Err(Refusal::NotEvaluated(note));
                 }
                 Note::Hidden(_) if !is_aegis || task.policy.skip_rehearsal => {}
