@@ -64,6 +64,8 @@ pub(crate) fn expires_unix_ms(copy: &CopyInfo, retained: &Retained) -> Option<u6
 }
 
 /// Whether the copy may be deleted early to make room, because it holds nothing that was lost.
+/// A conversion can be repeated. A `Replaced` copy without a number is never spare: it may hold the
+/// writes that the restore of a `--back-up-data` copy discarded.
 pub(crate) fn is_spare(copy: &CopyInfo, retained: &Retained) -> bool {
     (copy.kind == CopyKind::Converted
         || copy.kind == CopyKind::Replaced && copy.id.number().is_some())
