@@ -224,6 +224,7 @@ impl Executor {
             generation: ledger.newest_generation,
             step: ledger.step(),
             remarks: Remarks {
+                has_crashed: Some(probe.process_error.is_none() && probe.manager.failure.is_some()),
                 unhealthy_reason: probe.process_error.clone().or_else(|| {
                     let detail = probe.detail.as_ref()?;
                     let mut parts = vec![detail.clone()];
