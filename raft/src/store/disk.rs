@@ -8,7 +8,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -157,11 +157,7 @@ impl Disk {
 
     /// Returns when the last entry of any kind was appended.
     pub(crate) fn last_append(&self) -> Option<AppendTime> {
-        let times = self.append_times.lock();
-        times
-            .unwrap_or_else(PoisonError::into_inner)
-            .last_entry
-            .clone()
+        self.append_times.locked().last_entry.clone()
     }
 
     pub(super) fn set_append_times(&self, times: AppendTimes) {
