@@ -6,6 +6,7 @@
 
 use std::ops::Range;
 
+use crate::base::text::quotes_log;
 use crate::fleet::observation::Outlook;
 use crate::plans::data_policy::REVIEW_PAUSE;
 
@@ -24,6 +25,11 @@ pub fn outlook(detail: Option<&str>, notes: &[String]) -> Option<Outlook> {
     } else {
         has_note("exported ").then_some(Outlook::RebootKeepsData)
     }
+}
+
+/// The fallback for `Remarks::has_crashed`. A host quotes the log only after a crash.
+pub(crate) fn has_crashed(unhealthy_reason: &str) -> bool {
+    quotes_log(unhealthy_reason)
 }
 
 /// The fallback for `DataStatus::rollback_needs_login`.

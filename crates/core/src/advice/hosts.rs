@@ -4,7 +4,6 @@ use super::paused::can_continue_without;
 use super::wait_reasons::{self, Wait};
 use crate::base::duration::Millis;
 use crate::base::ids::NodeName;
-use crate::base::text::quotes_log;
 use crate::decision::housekeeping::step_timeout;
 use crate::decision::rollout::is_reachable;
 use crate::fleet::node::Node;
@@ -13,6 +12,7 @@ use crate::plans::plan::{self, Plan};
 use crate::plans::progress::{Progress, Status, Step};
 use crate::plans::spec::Kind;
 use crate::plans::strategy::{OnNodeFailure, OnUnreachable};
+use crate::released_text;
 use crate::state_machine::state::State;
 
 /// The shortest extended verify deadline to suggest. It allows for a database that reads all its
@@ -21,6 +21,12 @@ const EXTENDED_VERIFY_MIN: Millis = Millis::seconds(600);
 
 /// Most databases respond within this time after they start.
 const TYPICAL_START: Millis = Millis::seconds(10);
+
+fn has_crashed(sample: &Sample) -> bool {
+    let reason = sample.remarks.unhealthy_reason.as_deref();
+    let reported = sample.remarks.has_crashed;
+    reported.unwrap_or_else(|| reason.is_some_and(released_text::has_crashed))
+}
 
 /// Returns why the database is unhealthy, unless that is normal `for_ms` into `step`. Every update
 /// stops the database, so only a crash or a slow step deserves a warning.
@@ -34,8 +40,7 @@ fn unexpected_health_error(
     // A host reports a new step at once, but its health only every second.
     let is_outdated = sample.step.is_some() && sample.step < step;
     let half_timeout_ms = timeout.map_or(u64::MAX, |timeout| timeout.0 / 2);
-    // A host quotes the log only after a crash.
-    let has_crashed = quotes_log(error);
+    let has_crashed = has_crashed(sample);
     let is_normal = match step {
         Some(Step::Rejoining | Step::Soaking) => false,
         Some(Step::Verifying) => !has_crashed && for_ms < half_timeout_ms.min(TYPICAL_START.0),
@@ -131,9 +136,7 @@ pub(crate) fn host_working_wait(
     let wait = wait.then(next).within(left_ms);
     match step {
         // More time does not help a database that crashes.
-        Some(step @ (Step::Verifying | Step::Rejoining))
-            if !health_error.is_some_and(quotes_log) =>
-        {
+        Some(step @ (Step::Verifying | Step::Rejoining)) if !has_crashed(sample) => {
             let flag = if step == Step::Verifying {
                 "--verify-deadline"
             } else {

@@ -94,6 +94,8 @@ pub struct Remarks {
     /// Why the database is unhealthy: its last response, or the error that prevented one.
     #[serde(rename = "unwell")]
     pub unhealthy_reason: Option<String>,
+    /// Whether the database recently exited outside a planned restart. Null from an older daemon.
+    pub has_crashed: Option<bool>,
     /// The process manager that runs the database.
     pub manager: Option<String>,
     /// Configuration changes that take effect at the next planned restart.

@@ -92,6 +92,25 @@ fn skip_is_suggested_only_if_it_unblocks_plan() {
 }
 
 #[test]
+fn deadline_advice_follows_the_reported_crash_and_not_the_text() {
+    for (has_crashed, error, offers_more_time) in [
+        (Some(true), "it last ended with signal 9", false),
+        (Some(false), "503: last log lines: «loading»", true),
+        (None, "no process; last log lines: «panic»", false),
+        (None, "it answered 503", true),
+    ] {
+        let mut fixture = in_step(Step::Verifying);
+        fixture.set_unhealthy(2, 20_000);
+        set_health_error(&mut fixture, 2, error);
+        sample_of(&mut fixture, 2).remarks.has_crashed = has_crashed;
+        fixture.state.head.clock.run_ms = 20_000;
+        let offered = commands(&single_wait(&fixture)).join(" ");
+        let is_offered = offered.contains("--verify-deadline");
+        assert_eq!(is_offered, offers_more_time, "{error}");
+    }
+}
+
+#[test]
 fn explain_shows_an_exit_during_the_restart() {
     let mut fixture = in_step(Step::Restarting);
     fixture.set_unhealthy(2, 1_000);
