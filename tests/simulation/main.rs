@@ -124,7 +124,7 @@ fn recovery_with_data() {
 /// withdraw a rollback, and restore a file that is not a log.
 #[test]
 fn rare_recoveries_lose_no_data() {
-    for seed in [5054, 5597, 9720] {
+    for seed in [5054, 5597, 9492, 9720] {
         assert_eq!(run(data_recovery::simulate, seed, false).failure, None);
     }
 }

@@ -99,15 +99,26 @@ fn cost_of_consent(facts: &Facts) -> Result<Vec<Loss>, Stop> {
     let Some(copy) = policy.restore_copy.as_ref().or(own) else {
         return Ok(Vec::new());
     };
-    let changed = facts.changed_since(copy)?;
-    let models = facts.layout.in_other_files.iter().filter(|model| {
-        changed.contains(*model) || facts.counted().is_some_and(|it| it.has_records(model))
-    });
-    Ok(models
-        .map(|model| Loss::new(model, Amount::ChangesSince(copy.clone())))
-        .collect())
+    let amount = Amount::ChangesSince(copy.clone());
+    possible_changes(facts, copy, &facts.layout.in_other_files, &amount)
 }
 
+/// Returns a loss of `amount` for each of `models` that may differ from the copy. A running process
+/// can hold changes that its files lack, so every model in which it has records counts.
+fn possible_changes(
+    facts: &Facts,
+    copy: &CopyId,
+    models: &BTreeSet<String>,
+    amount: &Amount,
+) -> Result<Vec<Loss>, Stop> {
+    let changed = facts.changed_since(copy)?;
+    let models = models.iter().filter(|model| {
+        changed.contains(*model) || facts.counted().is_some_and(|it| it.has_records(model))
+    });
+    Ok(models.map(|it| Loss::new(it, amount.clone())).collect())
+}
+
+/// Returns the files that the new release empties in its trial. An update restores nothing.
 fn go_forward(facts: &Facts, mut start: Start) -> Result<Judgement, Stop> {
     let binaries = [facts.writer, facts.task.target];
     if facts.writer == facts.task.target
@@ -127,6 +138,7 @@ fn go_forward(facts: &Facts, mut start: Start) -> Result<Judgement, Stop> {
     Ok(Judgement::new(start, amount))
 }
 
+/// Returns the losses that `rule` finds in a rollback or a restore, and adds their restores.
 fn roll_back(facts: &Facts, mut start: Start) -> Result<Judgement, Stop> {
     let (writer, target) = (facts.writer, facts.task.target);
     let restored = start.restored_copy().cloned();
@@ -183,8 +195,10 @@ fn roll_back(facts: &Facts, mut start: Start) -> Result<Judgement, Stop> {
         let others = risks.iter().filter(move |(_, risk)| **risk != kind);
         others.map(|(path, _)| path)
     };
+    let to_restore: Vec<&String> = except(Risk::Hidden).collect();
+    // The files of a running database may still change, so the decision after its stop selects them.
     if let Some(copy) = copy.filter(|_| !is_running) {
-        start = with_restore(start, copy, except(Risk::Hidden));
+        start = with_restore(start, copy, to_restore.iter().copied());
     }
     let unread: Vec<String> = except(Risk::Mismatched)
         .filter(|it| rollback.now.contains_key(*it))
@@ -192,13 +206,22 @@ fn roll_back(facts: &Facts, mut start: Start) -> Result<Judgement, Stop> {
         .collect();
     let amount = match copy {
         Some(copy) if unread.is_empty() => Amount::ChangesSince(copy.clone()),
-        _ => Amount::Changes {
-            now: None,
-            copy: None,
-            unread,
-        },
+        _ => changes(unread),
     };
-    Ok(Judgement::new(start, Some(amount)))
+    let mut judgement = Judgement::new(start, Some(amount));
+    if let Some(copy) = copy.filter(|_| rollback.revives_log(&to_restore)) {
+        // The models stay in place, because the replay overwrites less than a restore would.
+        let models = &facts.layout.restorable - &facts.layout.in_other_files;
+        let overwritten = possible_changes(facts, copy, &models, &changes(Vec::new()))?;
+        judgement.losses.extend(overwritten);
+    }
+    Ok(judgement)
+}
+
+/// Returns an unknown number of changes. `unread` lists the files that the target cannot read.
+const fn changes(unread: Vec<String>) -> Amount {
+    let (now, copy) = (None, None);
+    Amount::Changes { now, copy, unread }
 }
 
 /// Adds the restore of the entries that contain `paths`.

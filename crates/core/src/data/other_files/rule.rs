@@ -1,10 +1,14 @@
 //! Decides which files an update or a rollback would lose, from listings of the files.
 //!
-//! Use is tracked per top-level entry of the data directory: a binary that opens `wal/1` uses all of `wal`.
+//! This module changes no file. Each result becomes a loss, which needs the operator's consent.
+//! An update loses the files that have `collapsed`. The rest of the module concerns rollbacks.
 //!
-//! It changes no file. The caller reports every result as a loss that needs the operator's consent
-//! before any of these files is restored. An update loses the files that have `collapsed`.
-//! In a rollback, the first row that applies to a changed file is its `Case`:
+//! The writer is the binary that runs now, and the target is the one that will. A trial starts and
+//! stops one of them on a scratch copy. An entry is a file or directory at the top of the data
+//! directory, and a binary that opens `wal/1` uses the whole entry `wal`.
+//!
+//! `suspects` selects the files that have changed since the copy. The first row that applies to such
+//! a file is its `Case`. `Comparison::is_log` and `Comparison::is_ignored` define the two terms.
 //!
 //! | Case | The file | Risk |
 //! |---|---|---|
@@ -72,12 +76,14 @@ enum Usage {
     Untried,
 }
 
-/// What the listings show about one file.
-struct FileRole {
-    /// It behaves like a log, or is named like one and may be the database's.
-    is_log: bool,
-    /// The writer needs it, and the target is another binary that does not use it.
-    is_ignored: bool,
+impl Usage {
+    fn of(path: &str, used_entries: Option<&BTreeSet<&str>>) -> Self {
+        match used_entries {
+            Some(entries) if entries.contains(entry_of(path)) => Self::Used,
+            Some(_) => Self::Unused,
+            None => Self::Untried,
+        }
+    }
 }
 
 /// Returns the files that have content in `before`, and that are gone or have collapsed in `after`.
@@ -96,9 +102,10 @@ pub fn filled_entries(files: &OtherFiles) -> BTreeSet<String> {
 }
 
 impl Rollback<'_> {
-    /// Returns the files that differ from the copy in a way that may matter.
+    /// Returns the files whose content the copy lacks, and the logs whose content only the copy has.
     pub fn suspects(&self) -> BTreeSet<&str> {
         let mut paths = gained(self.now, &[self.copy]);
+        // The target reads a file that every version has, and no version reads another user's.
         paths.retain(|path| !self.now[*path].is_common);
         if self.restores_models {
             // The copy's models are incomplete without its log.
@@ -129,18 +136,27 @@ impl Rollback<'_> {
         risks
     }
 
+    /// Whether restoring `paths` brings back a log with records. The next start replays those over
+    /// every model, and so overwrites newer values in the models that were not restored.
+    pub fn revives_log(&self, paths: &[&String]) -> bool {
+        let comparison = Comparison::of(self);
+        let is_restored = |path: &str| paths.iter().any(|it| entry_of(it) == entry_of(path));
+        filled(self.copy).any(|(path, _)| is_restored(path) && comparison.is_log(path))
+    }
+
     /// Returns the entries that stay safe whatever clients add, provided that there are no risks now.
     ///
     /// New content is hidden only in an entry that the new release uses and the target does not. An
     /// entry is therefore safe if the target uses it, or if the new release does not. That takes both
     /// trials to show. The caller still judges files with a log's name each time.
     pub fn safe_entries(&self) -> BTreeSet<String> {
-        let used = [self.after_writer, self.after_target].map(|it| used_entries(self.now, it?));
-        let (Some(stopped), [Some(by_writer), Some(by_target)]) = (self.after_writer, used) else {
+        let comparison = Comparison::of(self);
+        let (Some(by_writer), Some(by_target)) = (comparison.by_writer, comparison.by_target)
+        else {
             return BTreeSet::new();
         };
-        let of_release = &by_writer | &self.introduced();
-        let mut entries = filled_entries(stopped);
+        let of_release = &by_writer | &comparison.introduced_entries;
+        let mut entries = self.after_writer.map(filled_entries).unwrap_or_default();
         entries.retain(|it| by_target.contains(it.as_str()) || !of_release.contains(it.as_str()));
         entries
     }
@@ -169,8 +185,10 @@ struct Comparison<'a> {
     destroyed: Option<BTreeSet<String>>,
     /// The files of the copy that no longer exist, by `family`.
     vanished: BTreeMap<String, Vec<String>>,
-    /// The top-level entries that the writer and the target used in their trials. `None` if unknown.
-    used_entries: [Option<BTreeSet<&'a str>>; 2],
+    /// The entries that the writer used in its trial. `None` if unknown.
+    by_writer: Option<BTreeSet<&'a str>>,
+    /// The same for the target.
+    by_target: Option<BTreeSet<&'a str>>,
     copy_entries: BTreeSet<String>,
     introduced_entries: BTreeSet<&'a str>,
 }
@@ -179,6 +197,7 @@ impl<'a> Comparison<'a> {
     fn of(rollback: &'a Rollback<'a>) -> Self {
         let (now, copy) = (rollback.now, rollback.copy);
         let (after_writer, after_target) = (rollback.after_writer, rollback.after_target);
+        // Without the writer's trial, the target is blamed for all that it empties.
         let kept_by_writer = after_writer.unwrap_or(now);
         let mut vanished = BTreeMap::<_, Vec<_>>::new();
         for (path, _) in filled(copy).filter(|(path, _)| !now.contains_key(*path)) {
@@ -187,17 +206,21 @@ impl<'a> Comparison<'a> {
         Self {
             rollback,
             written_by_clients: gained(now, &rollback.baselines),
+            // The writer knows its own log best. If it has no trial, a file that the target empties
+            // may be a log too. That cannot hide a loss, because it also counts as `destroyed`.
             consumed: after_writer.or(after_target).map(|it| emptied(now, it)),
             destroyed: after_target.map(|it| BTreeSet::from_iter(collapsed(kept_by_writer, it))),
             vanished,
-            used_entries: [after_writer, after_target].map(|it| used_entries(now, it?)),
+            by_writer: after_writer.and_then(|it| used_entries(now, it)),
+            by_target: after_target.and_then(|it| used_entries(now, it)),
             copy_entries: filled_entries(copy),
             introduced_entries: rollback.introduced(),
         }
     }
 
     fn case(&self, path: &str) -> Case {
-        let FileRole { is_log, is_ignored } = self.role(path);
+        let is_log = self.is_log(path);
+        let is_ignored = self.is_ignored(path);
         let has_writes = self.written_by_clients.contains(path);
         let has_content = has_writes || self.copy_has_entry_of(path);
         if is_ignored && !is_log && self.vanished.contains_key(&family(path)) {
@@ -217,38 +240,38 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Without a trial, the copy decides: the target is assumed to know exactly the entries
-    /// that its copy has, and the writer to have made the others.
-    fn role(&self, path: &str) -> FileRole {
-        let [writer, target] = self.usage(path);
-        let is_in_copy = self.copy_has_entry_of(path);
-        let is_introduced = self.introduced_entries.contains(entry_of(path));
-        // Neither binary touches the entry, so it is an operator's, whatever its name.
-        let is_foreign = !is_introduced && writer == Usage::Unused && target == Usage::Unused;
+    /// Whether a restart empties the file, or it is named like a log and may be the database's.
+    fn is_log(&self, path: &str) -> bool {
         let is_consumed = self.consumed.as_ref().is_some_and(|it| it.contains(path));
-        let is_log = is_consumed || (has_log_name(path) && !is_foreign);
-        let writer_needs = match writer {
+        // Neither binary touches the entry, so it is an operator's, whatever its name.
+        let is_foreign = !self.introduced_entries.contains(entry_of(path))
+            && Usage::of(path, self.by_writer.as_ref()) == Usage::Unused
+            && Usage::of(path, self.by_target.as_ref()) == Usage::Unused;
+        is_consumed || (has_log_name(path) && !is_foreign)
+    }
+
+    /// Whether the writer needs the file, and the target is another binary that does not use it.
+    fn is_ignored(&self, path: &str) -> bool {
+        let writer_needs = match Usage::of(path, self.by_writer.as_ref()) {
+            // It was seen to use the entry before it served, which a later trial cannot refute.
+            _ if self.introduced_entries.contains(entry_of(path)) => true,
             Usage::Used => true,
-            Usage::Unused => is_introduced,
-            Usage::Untried => is_introduced || !is_in_copy || is_log,
+            Usage::Unused => false,
+            // It is assumed to need every log, and all that has appeared since the update.
+            Usage::Untried => self.is_log(path) || !self.copy_has_entry_of(path),
         };
-        let target_uses = target == Usage::Used || (target == Usage::Untried && is_in_copy);
-        let is_ignored = self.rollback.changes_binary && writer_needs && !target_uses;
-        FileRole { is_log, is_ignored }
+        let target_uses = match Usage::of(path, self.by_target.as_ref()) {
+            Usage::Used => true,
+            Usage::Unused => false,
+            // The copy holds the files as the target left them, so it is assumed to know only those.
+            Usage::Untried => self.copy_has_entry_of(path),
+        };
+        self.rollback.changes_binary && writer_needs && !target_uses
     }
 
     /// Whether the copy has content in the file's top-level entry, under any file name.
     fn copy_has_entry_of(&self, path: &str) -> bool {
         self.copy_entries.contains(entry_of(path))
-    }
-
-    /// Returns the usage of the file's entry by the writer and by the target.
-    fn usage(&self, path: &str) -> [Usage; 2] {
-        self.used_entries.each_ref().map(|entries| match entries {
-            Some(entries) if entries.contains(entry_of(path)) => Usage::Used,
-            Some(_) => Usage::Unused,
-            None => Usage::Untried,
-        })
     }
 }
 
