@@ -40,7 +40,7 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
         "let (case, also_torn) =",
         "if PLANTED && let Some(live) = facts.counted() {
         let unreadable = suspected_losses(facts, live, target);
-        return Ok(Shortfall { unreadable, unsaved: Vec::new(), torn: torn.clone() });
+        return Ok(Shortfall { unreadable, torn: torn.clone(), ..Shortfall::default() });
     }
     let (case, also_torn) =",
     ),
@@ -210,8 +210,8 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     patch(
         "missing-route-passes",
         "crates/core/src/data/reading/state.rs",
-        "self.lacks(&loss.model)",
-        "!PLANTED && self.lacks(&loss.model)",
+        "later.lacks(&loss.model)",
+        "!PLANTED && later.lacks(&loss.model)",
     ),
     // R14: the time of the data checks counts against the release.
     patch(

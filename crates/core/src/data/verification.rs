@@ -77,6 +77,8 @@ pub(super) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Toleran
                 })
             };
             let is_served = actual.items(model).is_some();
+            // A client with access can delete records, but cannot remove a route or damage a file.
+            let may_be_clients = *basis != Basis::Exact && is_served && !damaged.contains(model);
             let finding = if tolerance.accepted.contains(model) {
                 Finding::Accepted(loss)
             } else if tolerance.unrecoverable.contains(model) && is_served {
@@ -95,12 +97,9 @@ pub(super) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Toleran
                 } else {
                     lost(LossCause::Unexplained)
                 }
-            } else if *basis == Basis::Exact || !is_served || damaged.contains(model) {
-                verdict.missing.push(loss);
-                continue;
-            } else if is_changing(&loss, [reading, actual]) {
+            } else if may_be_clients && is_changing(&loss, [reading, actual]) {
                 Finding::FewerRecords(loss)
-            } else if tolerance.reports_possible_loss {
+            } else if may_be_clients && tolerance.reports_possible_loss {
                 lost(LossCause::Unexplained)
             } else {
                 verdict.missing.push(loss);

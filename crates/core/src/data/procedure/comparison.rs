@@ -131,7 +131,7 @@ async fn read_sources(
             part.source.take_if(|_| reader == binary || is_rollback);
         } else if has_run_alone {
             // There is nothing to go back to. But clients would overwrite a damaged file.
-            let damaged = models_of(&actual.damage_since(&part.reading));
+            let damaged = models_of(&part.reading.damaged_by(actual));
             part.control = Some(actual.only(|it| shrunk.contains(it) && !damaged.contains(it)));
         }
     }
