@@ -149,6 +149,19 @@ fn withdrawn_rollback_does_not_excuse_the_update() {
 }
 
 #[test]
+fn withdrawn_rollback_keeps_the_consent_of_the_update() {
+    with_host(DataConfig::default(), |host| {
+        let rollback = requested_rollback(running(host));
+        let mut update = update_to("bad");
+        update.policy.accept_loss.insert("keys".to_owned());
+        restart(host, &update);
+        complete(procedure::protect(host, &rollback)).unwrap();
+        let findings = verify(host).unwrap();
+        assert!(findings.iter().any(|it| matches!(it, Finding::Accepted(_))));
+    });
+}
+
+#[test]
 fn point_that_expires_during_the_restart_is_a_note() {
     with_host(with_points(Conduct::default()), |host| {
         host.host.data.add_point();

@@ -132,10 +132,9 @@ pub(super) fn choose_restore(task: &DataTask, copies: &[CopyInfo]) -> RestoreCho
 
 /// Returns the permission to start, a fact that is still needed, or the reason to refuse.
 pub fn decide(facts: &Facts) -> Result<Start, Stop> {
-    let must_convert = !facts.task.is_rollback && forward::is_conversion_at_stake(facts);
     match propose(facts).and_then(|proposal| add_common_losses(facts, proposal)) {
-        // This refusal would advise skipping a check that cannot be skipped, or has just seen a loss.
-        Err(Stop::Hold(Hold::NotRehearsed(why))) if must_convert || facts.has_seen_shortfall() => {
+        // This refusal would advise skipping the check that has just seen a loss.
+        Err(Stop::Hold(Hold::NotRehearsed(why))) if facts.has_seen_shortfall() => {
             Err(Hold::Failed(why).into())
         }
         proposal => require_consent(facts, proposal?),

@@ -52,6 +52,12 @@ pub enum Hold {
     /// The conversion of a model was interrupted.
     #[error("cannot convert {model} for the previous binary: {why}")]
     NotConverted { model: String, why: Unknown },
+    /// A restart must repeat a rollback's conversion, and its trial cannot run. Only the refusal of a
+    /// rollback is stored, so older builds never decode this.
+    #[error(
+        "the data may need converting again, but the rehearsal cannot run: {why}. Correct that and try again, which loses nothing. {consent} --skip-rehearsal"
+    )]
+    ConversionNotRehearsed { why: Unknown, consent: Consent },
     #[error("this host has no copy {0}; `aegis-updates node copies NODE` lists its copies")]
     NoSuchCopy(CopyId),
     /// `--restore-copy` names none of the `restorable` models. There are none if the database cannot

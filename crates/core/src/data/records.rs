@@ -29,6 +29,7 @@ use super::status::DataStatus;
 use crate::base::digest::Digest;
 use crate::base::ids::Generation;
 use crate::data::task::DataTask;
+use crate::plans::data_policy::DataPolicy;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -75,6 +76,9 @@ pub struct Restart {
     pub started: Option<Digest>,
     /// The fence at that start.
     pub start_fence: Option<Fence>,
+    /// The policy of the attempt that made that start.
+    #[serde(default, skip_serializing_if = "DataPolicy::is_default")]
+    pub start_policy: DataPolicy,
     /// The restores so far. They override what the origin held.
     pub restores: Vec<Restore>,
     /// The restores that have begun and not completed. No binary may start until they have.
@@ -143,13 +147,14 @@ impl Origin {
 }
 
 impl Restart {
-    pub const fn new(origin: Origin, task: DataTask) -> Self {
+    pub fn new(origin: Origin, task: DataTask) -> Self {
         Self {
             origin,
             task,
             pending: None,
             started: None,
             start_fence: None,
+            start_policy: DataPolicy::default(),
             restores: Vec::new(),
             unfinished: Vec::new(),
             restores_backup: false,
@@ -184,6 +189,14 @@ impl Restart {
         let has_restored_models = self.restores.iter().any(|it| it.models.is_some());
         let is_other_binary = running != self.task.target && running != self.origin.binary;
         self.task.is_rollback && is_other_binary && !has_restored_models
+    }
+
+    /// Returns the policy under which `running` is verified.
+    pub(super) fn policy_for(&self, running: Digest) -> &DataPolicy {
+        match self.is_rollback_withdrawn(running) {
+            true => &self.start_policy,
+            false => &self.task.policy,
+        }
     }
 
     /// Whether `running` has replaced the origin's binary in an update.
@@ -239,6 +252,7 @@ impl Restart {
         self.pending = None;
         self.started = Some(self.task.target);
         self.start_fence = fence;
+        self.start_policy = self.task.policy.clone();
     }
 }
 

@@ -109,12 +109,18 @@ impl DataOutcome {
 impl From<Hold> for Failure {
     fn from(hold: Hold) -> Self {
         let kind = match &hold {
-            Hold::NotRehearsed(why) | Hold::Failed(why) | Hold::NotConverted { why, .. }
+            Hold::NotRehearsed(why)
+            | Hold::Failed(why)
+            | Hold::ConversionNotRehearsed { why, .. }
+            | Hold::NotConverted { why, .. }
                 if why.is_disk_full() =>
             {
                 FailureKind::DiskFull
             }
-            Hold::NotRehearsed(why) | Hold::Failed(why) | Hold::WouldMissWrites { why, .. }
+            Hold::NotRehearsed(why)
+            | Hold::Failed(why)
+            | Hold::ConversionNotRehearsed { why, .. }
+            | Hold::WouldMissWrites { why, .. }
                 if why.may_pass() =>
             {
                 FailureKind::Transient

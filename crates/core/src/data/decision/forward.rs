@@ -10,7 +10,7 @@
 //! that rollback, so it must repeat the rollback's conversions.
 
 use super::conversions::Conversions;
-use super::{Judgement, Start, does_not_start, keep_files, survivors};
+use super::{Judgement, Start, consent, does_not_start, keep_files, survivors};
 use crate::data::evidence::{self, lost_with_process};
 use crate::data::facts::{Facts, Stop};
 use crate::data::reading::{Loss, merge};
@@ -25,7 +25,16 @@ pub(super) fn propose(facts: &Facts) -> Result<Judgement, Stop> {
     if rehearsal_applies || (skips_trial && !is_conversion_at_stake(facts)) {
         return Ok(keep_files(known));
     }
-    let evidence = evidence::gather(facts)?;
+    let evidence = match evidence::gather(facts) {
+        // `--skip-rehearsal` alone would be refused again. `decide` handles a trial that saw a loss.
+        Err(Stop::Hold(Hold::NotRehearsed(why)))
+            if is_conversion_at_stake(facts) && !facts.has_seen_shortfall() =>
+        {
+            let consent = consent(&facts.task.policy, facts.layout.convertible.clone());
+            return Err(Hold::ConversionNotRehearsed { why, consent }.into());
+        }
+        evidence => evidence?,
+    };
     let reading = evidence.target.map_err(does_not_start)?;
     let shortfall = evidence.shortfall;
     let conversions = match must_convert_again {
@@ -48,7 +57,7 @@ pub(super) fn propose(facts: &Facts) -> Result<Judgement, Stop> {
 
 /// Whether a start without a trial would replace converted files with ones that only their writer
 /// is known to read, and the operator has not accepted that. A conversion needs a trial as its proof.
-pub(super) fn is_conversion_at_stake(facts: &Facts) -> bool {
+fn is_conversion_at_stake(facts: &Facts) -> bool {
     let mut convertible = facts.layout.convertible.iter();
     facts.situation.undoes_conversion()
         && facts.task.target != facts.writer
@@ -99,8 +108,12 @@ mod tests {
             panic!("the old binary needs a trial");
         };
         let why = Unknown::unavailable("no sandbox");
-        facts.answers.trials.insert(trial, Err(why.clone()));
-        assert_eq!(decide(&facts), Err(Stop::Hold(Hold::Failed(why))));
+        facts.answers.trials.insert(trial, Err(why));
+        let Err(Stop::Hold(hold)) = decide(&facts) else {
+            panic!("the conversion is not proven");
+        };
+        let advice = "add --accept-loss documents --skip-rehearsal";
+        assert!(hold.to_string().ends_with(advice), "{hold}");
 
         facts.task.policy.accept_loss.insert("documents".to_owned());
         assert!(propose(&facts).is_ok());

@@ -153,8 +153,8 @@ async fn read_origin(
             return Ok(Some((reading, fence)));
         }
         // The new binary would only confirm its own losses.
-        let origin = &restart.origin;
-        if origin.refused_login && origin.binary != binary && !restart.task.policy.skip_rehearsal {
+        let (origin, policy) = (&restart.origin, restart.policy_for(binary));
+        if origin.refused_login && origin.binary != binary && !policy.skip_rehearsal {
             let detail = "the previous binary did not become healthy on its copy".to_owned();
             return Err(Unknown::Failed { detail });
         }
@@ -188,11 +188,11 @@ async fn read(
 /// the update has checked.
 fn is_waived(restart: &Restart, why: &Unknown) -> bool {
     let task = &restart.task;
-    let is_update = restart.is_update(restart.started.unwrap_or(task.target));
-    task.policy.skip_rehearsal
+    let running = restart.started.unwrap_or(task.target);
+    restart.policy_for(running).skip_rehearsal
         && match why {
             Unknown::NoMemory { .. } => true,
-            Unknown::NoRoom { .. } => !is_update || task.is_irreversible,
+            Unknown::NoRoom { .. } => !restart.is_update(running) || task.is_irreversible,
             _ => false,
         }
 }
@@ -277,7 +277,7 @@ fn tolerance(
     // A restored model must be complete. The consent covered only the changes since its copy.
     let restores = restart.restores.iter();
     let restored: BTreeSet<&String> = restores.flat_map(|it| it.models.iter().flatten()).collect();
-    let mut accepted = restart.task.policy.accepted(&layout.in_other_files);
+    let mut accepted = restart.policy_for(binary).accepted(&layout.in_other_files);
     // The earlier counts include the records of a log that the operator agreed to discard.
     // A return to the origin's own files discards nothing that it counted.
     let own_copy = restart.origin.copy.as_ref().map(|(copy, _)| copy);
@@ -288,9 +288,7 @@ fn tolerance(
     if accepted.contains(OTHER_FILES) && may_discard_log {
         accepted.extend(layout.restorable);
     }
-    if restart.is_rollback_withdrawn(binary) {
-        accepted.clear();
-    } else if restart.task.is_rollback || restart.task.policy.restore_copy.is_some() {
+    if restart.task.is_rollback || restart.task.policy.restore_copy.is_some() {
         accepted.retain(|model| !restored.contains(model));
     }
     Tolerance {

@@ -88,7 +88,7 @@ pub(super) async fn check_after_start(
     let mut now = host.other_files(&Files::Live).await?;
     let is_rehearsed = filled_entries(&before).is_subset(&records.file_history.cleared(binaries));
     let mut lost = collapsed(&before, &now);
-    if !lost.is_empty() || !is_rehearsed && !task.policy.skip_rehearsal {
+    if !lost.is_empty() || !is_rehearsed && !restart.policy_for(binary).skip_rehearsal {
         let stops = match run_trial(host, task, &Trial::with_stops(&copy, &binaries)).await {
             Err(why @ Unknown::Failed { .. }) => return Err(why),
             outcome => outcome.unwrap_or_default().stops,

@@ -101,7 +101,7 @@ async fn try_verify(host: &mut impl DataHost) -> Result<Verdict, Unknown> {
     verdict.missing.extend(refused);
     verdict = excuse_sealed(host, &restart, binary, verdict).await?;
     if let Some(loss) = check_after_start(host, &mut records, &restart, binary).await? {
-        match restart.task.policy.accepts(OTHER_FILES) && !restart.is_rollback_withdrawn(binary) {
+        match restart.policy_for(binary).accepts(OTHER_FILES) {
             true => verdict.findings.push(Finding::Accepted(loss)),
             false => verdict.missing.push(loss),
         }
