@@ -5,7 +5,6 @@
 //! as the database's user. All functions here block.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsString;
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd;
@@ -30,7 +29,7 @@ pub type Links = BTreeMap<PathBuf, PathBuf>;
 
 /// An open data directory. Paths given to its methods are relative to it.
 pub struct DataDir {
-    handle: File,
+    pub(super) handle: File,
     path: PathBuf,
     /// `None` if the database runs as this process's user.
     pub(super) owner: Option<Owner>,
@@ -103,10 +102,6 @@ impl DataDir {
 
     pub fn path(&self) -> &Path {
         &self.path
-    }
-
-    pub(super) const fn handle(&self) -> &File {
-        &self.handle
     }
 
     /// Runs `operation` as the database's user, on a path that leads to `entry`.
@@ -200,20 +195,19 @@ impl DataDir {
         Ok(copied)
     }
 
-    fn copy_entry(&self, entry: &Path, target: &Path, copied: &mut Copied) -> Result<(), Error> {
-        let to = target.join(entry);
+    fn copy_entry(&self, entry: &Path, to: &Path, copied: &mut Copied) -> Result<(), Error> {
         let link = self.link_target(entry)?;
         let Some(metadata) = self.inspect(entry)? else {
-            let linked = link.map_or(Ok(()), |link| symlink(link, &to));
-            return linked.map_err(io_context("create", &to));
+            let linked = link.map_or(Ok(()), |link| symlink(link, to));
+            return linked.map_err(io_context("create", to));
         };
         copied
             .links
             .extend(link.map(|link| (entry.to_owned(), link)));
         let result = if metadata.is_dir() {
-            self.copy_directory(entry, target, copied)
+            self.copy_directory(entry, to, copied)
         } else {
-            self.copy_file(entry, &to, copied)
+            self.copy_file(entry, to, copied)
         };
         match result {
             // The running database deleted the entry during the copy.
@@ -222,22 +216,17 @@ impl DataDir {
         }
     }
 
-    fn copy_directory(
-        &self,
-        entry: &Path,
-        target: &Path,
-        copied: &mut Copied,
-    ) -> Result<(), Error> {
-        let to = target.join(entry);
+    fn copy_directory(&self, entry: &Path, to: &Path, copied: &mut Copied) -> Result<(), Error> {
         check_depth(entry).map_err(io_context("copy", &self.path.join(entry)))?;
         let source = self.run("open", entry, open_directory)?;
-        fs::create_dir(&to).map_err(io_context("create", &to))?;
+        fs::create_dir(to).map_err(io_context("create", to))?;
         for entry in self.list(entry)? {
-            self.copy_entry(&entry, target, copied)?;
+            let name = entry.file_name().unwrap_or_default();
+            self.copy_entry(&entry, &to.join(name), copied)?;
         }
-        open_directory(&to)
+        open_directory(to)
             .and_then(|to| copy_attributes(&source, &to))
-            .map_err(io_context("set the attributes of", &to))
+            .map_err(io_context("set the attributes of", to))
     }
 
     /// Copies one file, and tries again if it changes meanwhile.
@@ -301,17 +290,17 @@ pub(super) fn open_directory(path: &Path) -> io::Result<File> {
 /// Lists the directory at `path`, whose place in the data directory is `directory`. At the top
 /// level, it omits the database's own backups, `lost+found` and this tool's files.
 pub(crate) fn data_entries(path: &Path, directory: &Path) -> io::Result<BTreeSet<PathBuf>> {
-    let is_data = |name: &OsString| {
-        let name = name.to_string_lossy();
-        !directory.as_os_str().is_empty()
-            || !(name == "backups" || name == "lost+found" || name.starts_with(".aegis-updates"))
-    };
-    let names = fs::read_dir(path)?.map(|entry| Ok(entry?.file_name()));
-    let names = names.collect::<io::Result<Vec<_>>>()?.into_iter();
-    Ok(names
-        .filter(is_data)
-        .map(|name| directory.join(name))
-        .collect())
+    let is_top_level = directory.as_os_str().is_empty();
+    let mut entries = BTreeSet::new();
+    for entry in fs::read_dir(path)? {
+        let name = entry?.file_name();
+        let is_own = name.to_string_lossy().starts_with(".aegis-updates");
+        let is_omitted = is_top_level && (is_own || name == "backups" || name == "lost+found");
+        if !is_omitted {
+            entries.insert(directory.join(name));
+        }
+    }
+    Ok(entries)
 }
 
 /// Copies the mode and the modification time. It also copies the group and the extended
@@ -357,6 +346,6 @@ pub(crate) fn is_missing(path: &Path) -> bool {
     matches!(found, Err(ErrorKind::NotFound | ErrorKind::NotADirectory))
 }
 
-fn check_access(path: &Path, access: Access) -> io::Result<()> {
+pub(crate) fn check_access(path: &Path, access: Access) -> io::Result<()> {
     Ok(rustix::fs::accessat(CWD, path, access, AtFlags::EACCESS)?)
 }

@@ -12,7 +12,9 @@ pub(crate) mod room;
 mod store;
 
 pub use self::data_dir::DataDir;
-pub(crate) use self::data_dir::{check_depth, data_entries, is_missing, open_nonblocking};
+pub(crate) use self::data_dir::{
+    check_access, check_depth, data_entries, is_missing, open_nonblocking,
+};
 pub use self::own_files::OwnFiles;
 pub use self::placement::store_paths;
 pub use self::restore::{Change, SavedFiles};

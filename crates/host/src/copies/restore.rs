@@ -4,7 +4,7 @@
 //! before it writes the replacement, so it needs no more space than the restored data. All
 //! functions here block.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, symlink};
@@ -48,7 +48,7 @@ struct Walk<'a> {
     restores: Selector<'a>,
     differences: Vec<PathBuf>,
     /// The devices that were written to, each with a handle for syncing it.
-    written: Vec<(u64, File)>,
+    written: BTreeMap<u64, File>,
 }
 
 impl DataDir {
@@ -60,7 +60,7 @@ impl DataDir {
     /// Makes the paths that `restores` selects equal to those in the copy, durably.
     pub fn restore(&self, saved: &SavedFiles, restores: Selector<'_>) -> Result<(), Error> {
         self.walk(saved, restores)?;
-        rustix::fs::syncfs(self.handle()).map_err(errno_context("sync", self.path()))
+        rustix::fs::syncfs(&self.handle).map_err(errno_context("sync", self.path()))
     }
 
     fn walk(&self, saved: &SavedFiles, restores: Selector<'_>) -> Result<Vec<PathBuf>, Error> {
@@ -69,11 +69,11 @@ impl DataDir {
             saved,
             restores,
             differences: Vec::new(),
-            written: Vec::new(),
+            written: BTreeMap::new(),
         };
         // A missing copy fails here. It would otherwise look empty, and the data would be removed.
         walk.visit_children(Path::new(""), true, true)?;
-        for (_, file) in &walk.written {
+        for file in walk.written.values() {
             rustix::fs::syncfs(file).map_err(errno_context("sync", self.path()))?;
         }
         Ok(walk.differences)
@@ -212,9 +212,7 @@ impl Walk<'_> {
             Ok(target.metadata()?.dev())
         });
         let device = device.map_err(io_context("restore", &self.live.path().join(entry)))?;
-        if self.written.iter().all(|(known, _)| *known != device) {
-            self.written.push((device, target));
-        }
+        self.written.entry(device).or_insert(target);
         Ok(())
     }
 }

@@ -90,7 +90,7 @@ impl Store {
 
     /// Opens the store for changes, and creates it if necessary. `daemon_dir` is `node.data_dir`.
     pub fn create(data: &DataDir, daemon_dir: &Path) -> Result<Self, Error> {
-        let placement = Placement::new(data.path(), Some(data.handle()));
+        let placement = Placement::new(data.path(), Some(&data.handle));
         let mut store = Self {
             data_dir: data.path().to_owned(),
             found: placement.find()?,
@@ -165,7 +165,7 @@ impl Store {
         };
         for entry in files::entries(&restoring)? {
             let name = entry.file_name().unwrap_or_default();
-            files::rename_durably(&entry, &path_of(data.handle()).join(name))?;
+            files::rename_durably(&entry, &path_of(&data.handle).join(name))?;
         }
         fs::remove_dir(&restoring).map_err(io_context("remove", &restoring))
     }
@@ -237,7 +237,7 @@ impl Store {
                 links: copied.links,
             };
             json_file::write(&scratch.join(MANIFEST), &manifest)?;
-            rustix::fs::syncfs(data.handle()).map_err(errno_context("sync", scratch))?;
+            rustix::fs::syncfs(&data.handle).map_err(errno_context("sync", scratch))?;
             files::rename_durably(scratch, &self.root()?.join(id.as_str()))
         })
     }
@@ -265,7 +265,7 @@ impl Store {
                 links: Links::new(),
             };
             json_file::write(&copy.join(MANIFEST), &manifest)?;
-            rustix::fs::syncfs(data.handle()).map_err(errno_context("sync", &copy))?;
+            rustix::fs::syncfs(&data.handle).map_err(errno_context("sync", &copy))?;
             files::rename_durably(&copy, &root.join(id.as_str()))?;
             Ok(manifest.bytes)
         };

@@ -140,10 +140,7 @@ impl Location {
     /// full disk must not stop the restore.
     fn note_removal(&self, entry: &Path) {
         let path = self.helper_dir.join(REMOVED_FILE);
-        let line = format!(
-            "{}\n",
-            entry.to_string_lossy().replace(char::is_control, "?")
-        );
+        let line = entry.to_string_lossy().replace(char::is_control, "?") + "\n";
         let file = File::options().append(true).create(true).open(path);
         let _ = file.and_then(|mut file| file.write_all(line.as_bytes()));
     }

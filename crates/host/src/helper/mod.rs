@@ -35,14 +35,12 @@ pub(crate) mod trial;
 
 use std::fs::{self, File};
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_core::base::format::Versioned;
 use aegis_updates_core::data::facts::Conversion;
 use aegis_updates_core::data::unknown::Unknown;
 use anyhow::{Context, Result};
-use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -53,7 +51,7 @@ use crate::installation::install::Install;
 use crate::process::pm2::{App, ecosystem};
 use crate::process::{ProcessIdentity, ServiceChange};
 use crate::shared_binary::replace::Replacement;
-use crate::storage::files::{errno_context, io_context};
+use crate::storage::files::io_context;
 use crate::storage::{files, json_file};
 
 /// The work of one helper process.
@@ -98,9 +96,7 @@ pub(crate) fn write(path: &Path, content: impl Serialize) -> Result<(), files::E
     let write = || {
         let temporary = path.with_extension("writing");
         let bytes = serde_json::to_vec(&Versioned::new(&JobDocument { content }))?;
-        let mut options = File::options();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        options.open(&temporary)?.write_all(&bytes)?;
+        files::create_exclusive(&temporary, 0o600)?.write_all(&bytes)?;
         fs::rename(temporary, path)
     };
     write().map_err(io_context("write", path))
@@ -211,7 +207,7 @@ fn encode_status(result: Result<(), impl std::fmt::Display>) -> Value {
 fn lock_copies(directory: &Path) -> Result<File> {
     let path = directory.join("copies.lock");
     let file = File::create(&path).map_err(io_context("create", &path))?;
-    flock(&file, FlockOperation::LockExclusive).map_err(errno_context("lock", &path))?;
+    file.lock().map_err(io_context("lock", &path))?;
     Ok(file)
 }
 

@@ -2,10 +2,11 @@
 
 use std::fs;
 
-use rustix::fs::{Access, AtFlags, CWD, accessat};
+use rustix::fs::Access;
 use serde::{Deserialize, Serialize};
 
 use super::file_jobs::Location;
+use crate::copies::check_access;
 use crate::system::session::as_user;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,9 +30,7 @@ pub(super) fn inspect(Location { path, owner, .. }: &Location) -> NewDirectory {
     let other_user = owner
         .as_ref()
         .filter(|it| it.user != rustix::process::geteuid().as_raw());
-    match as_user(other_user, || {
-        Ok(accessat(CWD, nearest, Access::WRITE_OK, AtFlags::EACCESS)?)
-    }) {
+    match as_user(other_user, || check_access(nearest, Access::WRITE_OK)) {
         Ok(()) => NewDirectory::Usable,
         Err(_) => NewDirectory::NotWritable,
     }

@@ -114,7 +114,10 @@ pub async fn isolate(
     confinement.restrict_mounts().await;
     let is_empty = data_dir == Path::new(EMPTY_DATA_DIR);
     if !is_empty {
-        mount_scratch(data_dir, owner, confinement).await?;
+        let mounted = mount_scratch(data_dir, owner).await?;
+        if !confinement.read_only.is_empty() {
+            run_mount(&["-o", "remount,bind,rw"], &mounted).await?;
+        }
     }
     run_mount(&["-t", "tmpfs", "tmpfs"], Path::new(PRIVATE_TMPFS)).await?;
     if is_empty {
@@ -131,12 +134,8 @@ async fn run_mount(options: &[&str], target: &Path) -> Result<(), Unknown> {
     run_tool(tool_command("mount").args(options).arg(target)).await
 }
 
-/// Mounts the scratch copy over the data directory.
-async fn mount_scratch(
-    data_dir: &Path,
-    owner: Option<&Owner>,
-    confinement: &Confinement,
-) -> Result<(), Unknown> {
+/// Mounts the scratch copy over the data directory, and returns the mount point.
+async fn mount_scratch(data_dir: &Path, owner: Option<&Owner>) -> Result<PathBuf, Unknown> {
     let resolved = fs::canonicalize(data_dir).map_err(io_context("resolve", data_dir))?;
     let store = Store::open(&resolved)?;
     // systemd keeps the directory of a `DynamicUser=` service below one that only root may enter,
@@ -151,24 +150,17 @@ async fn mount_scratch(
     mount.current_dir(store.root()?);
     mount.args(["--no-canonicalize", "--bind", SCRATCH]);
     run_tool(mount.arg(&resolved)).await?;
-    if !confinement.read_only.is_empty() {
-        run_mount(&["-o", "remount,bind,rw"], &resolved).await?;
-    }
-    Ok(())
+    Ok(resolved)
 }
 
 /// Returns the memory that a trial can use, within the limits of this process's control groups.
 pub(crate) fn available_memory() -> Option<u64> {
     let group = proc::control_group(std::process::id()).unwrap_or_default();
     let root = Path::new("/sys/fs/cgroup");
-    let group = root.join(group.trim_start_matches('/'));
-    let groups = group
-        .ancestors()
-        .take_while(|group| group.starts_with(root));
-    let limits = groups.filter_map(free_in_group);
-    limits
-        .chain(read_kilobytes("/proc/meminfo", "MemAvailable:"))
-        .min()
+    let groups = Path::new(group.trim_start_matches('/')).ancestors();
+    let free_in_groups = groups.filter_map(|group| free_in_group(&root.join(group)));
+    let free_on_host = read_kilobytes("/proc/meminfo", "MemAvailable:");
+    free_in_groups.chain(free_on_host).min()
 }
 
 /// Returns what a control group with a memory limit has left. Cached files do not count as used.

@@ -16,7 +16,7 @@ use aegis_updates_core::data::OTHER_FILES;
 use aegis_updates_core::data::facts::{Conversion, Files, TrialOutcome};
 use aegis_updates_core::data::reading::{Reading, TrialRun};
 use aegis_updates_core::data::unknown::Unknown;
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use rustix::fs::Access;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
@@ -297,11 +297,9 @@ async fn run_steps(
             let files = list_after_stop(&scope, &data, watch)?;
             outcome.stops.push(files);
         }
-        let has_failed = result.is_err();
-        outcome
-            .steps
-            .push(result.map_err(|why| append_log_tail(&why, &directory.join("log"))));
-        if has_failed {
+        let result = result.map_err(|why| append_log_tail(&why, &directory.join("log")));
+        outcome.steps.push(result);
+        if outcome.steps[index].is_err() {
             break;
         }
     }
@@ -417,9 +415,8 @@ async fn stop(child: &mut Child, limit: Millis) -> anyhow::Result<()> {
         kill_process(pid, Signal::TERM).context("cannot be stopped")?;
     }
     let exited = timeout(limit.as_duration(), child.wait()).await;
-    exited
-        .map(drop)
-        .map_err(|_| anyhow!("did not exit within {limit} of SIGTERM"))
+    ensure!(exited.is_ok(), "did not exit within {limit} of SIGTERM");
+    Ok(())
 }
 
 /// Appends the last lines of the log at `path` to an error message.

@@ -91,16 +91,13 @@ impl Session<'_> {
         let (secrets, left) = read_vault(aegis, mode).await?;
         if mode == ExportMode::Probe {
             // The probe has read at most one secret. The count only feeds a finding.
-            let count = if secrets.0.is_empty() {
-                0
-            } else {
-                aegis.vault_status().await.map_or(0, |it| it.secret_count)
-            };
+            let mut export = Export::default();
+            if !secrets.0.is_empty() {
+                export.secrets = aegis.vault_status().await.map_or(0, |it| it.secret_count);
+            }
+            export.has_settings = aegis.read_shield().await.is_ok_and(|it| !it.is_default());
             return Ok(Exported {
-                export: Export {
-                    secrets: count,
-                    has_settings: aegis.read_shield().await.is_ok_and(|it| !it.is_default()),
-                },
+                export,
                 left,
                 ..Exported::default()
             });
@@ -273,12 +270,10 @@ impl Protector {
             !ProcessIdentity { pid, start_ticks }.is_running()
                 || holder.run.is_from_another_boot(current_boot())
         });
+        let lacks_holder = carry.is_followed && carry.holder.is_none();
         let is_due = if has_exited || !carry.lost.is_empty() {
             true
-        } else if carry.is_import_due
-            || carry.may_have_lost
-            || carry.is_followed && carry.holder.is_none()
-        {
+        } else if carry.is_import_due || carry.may_have_lost || lacks_holder {
             self.adapter.health().await.healthy && !self.is_still_sealed().await
         } else {
             Box::pin(self.refresh_export(&carry)).await?;

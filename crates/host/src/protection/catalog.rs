@@ -31,12 +31,8 @@ pub enum Error {
 
 impl Catalog {
     fn location(&self, state: &State) -> Option<Location> {
-        Location::find(
-            &self.adapter,
-            self.data_dir.as_ref(),
-            state.last_launch(),
-            &self.helper.directory,
-        )
+        let (configured, launch) = (self.data_dir.as_ref(), state.last_launch());
+        Location::find(&self.adapter, configured, launch, &self.helper.directory)
     }
 
     /// Returns the copies, oldest first.

@@ -46,14 +46,12 @@ impl Session<'_> {
             Sampling::Settled => {
                 // Read before the count, which a request that ends meanwhile may have missed.
                 let has_running_request = control.has_running_request();
-                let reading = match control.fence() {
+                let mut reading = match control.fence() {
                     Some(_) => self.count_patiently().await?.0,
                     None => self.sample_until(|_| true).await?,
                 };
-                Reading {
-                    has_running_request,
-                    ..reading
-                }
+                reading.has_running_request = has_running_request;
+                reading
             }
             Sampling::AfterSave => {
                 let (began, began_unix_ms) = (Instant::now(), unix_ms());
@@ -128,11 +126,10 @@ impl Session<'_> {
     async fn count_once(&self) -> Result<(Reading, Survey), Unknown> {
         let (adapter, cache) = (&self.protector.adapter, &self.protector.memory.graph_count);
         let version = self.graph_version();
-        let graph = cache
-            .borrow()
-            .as_ref()
-            .filter(|it| Some(it.version) == version)
-            .map(|it| it.items.clone());
+        let graph = match &*cache.borrow() {
+            Some(last) if Some(last.version) == version => Some(last.items.clone()),
+            _ => None,
+        };
         let context = Context {
             server: self.server(),
             known: self.known_items(),
@@ -175,13 +172,10 @@ impl Session<'_> {
         let began = Instant::now();
         loop {
             let counted = self.count_once().await;
+            let is_running = || self.running.is_some_and(ProcessIdentity::is_running);
             let limit = match &counted {
                 Ok((reading, _)) if reading.refused().next().is_none() => Duration::ZERO,
-                Err(Unknown::NoResponse { .. })
-                    if self.running.is_some_and(|it| it.is_running()) =>
-                {
-                    STALL_TIMEOUT
-                }
+                Err(Unknown::NoResponse { .. }) if is_running() => STALL_TIMEOUT,
                 Err(why) if !why.may_pass() => Duration::ZERO,
                 _ => ERROR_TIMEOUT,
             };

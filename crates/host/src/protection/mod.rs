@@ -101,8 +101,8 @@ pub struct Memory {
     pending_losses: watch::Sender<Vec<LostData>>,
     /// How long the latest health probe waited, if it got no response.
     unanswered_ms: watch::Sender<Option<u64>>,
-    /// When the next copy expires. `None` until the state has been read.
-    next_expiry: watch::Sender<Option<Option<u64>>>,
+    /// When the next copy expires. It is 0 until the state has been read, and `u64::MAX` if none does.
+    next_expiry: watch::Sender<u64>,
     /// The data directory, from the time that the helper finds no copies of it until one is made.
     without_copies: watch::Sender<Option<PathBuf>>,
     is_store_checked: watch::Sender<bool>,
@@ -146,19 +146,17 @@ impl Protector {
                 let prepared = cancel.run_until_cancelled(rehearsed).await;
                 let prepared = prepared.ok_or_else(Failure::cancelled)?;
                 let prepared = prepared.map_err(|hold| session.explain(task, hold))?;
+                let mut outcome = DataOutcome::from_rehearsal(&prepared.findings, &task.policy);
                 if prepared.is_checked {
                     let tried = Box::pin(session.try_settings(task)).await;
                     settings_notes.extend(tried.map_err(|hold| session.explain(task, hold))?);
-                }
-                let mut outcome = DataOutcome::from_rehearsal(&prepared.findings, &task.policy);
-                if prepared.is_checked && self.adapter.as_aegis().is_ok() {
-                    outcome
-                        .notes
-                        .extend(task.version.as_deref().and_then(untested_note));
-                }
-                if prepared.is_checked && !task.is_rollback {
-                    let notes = session.store_notes().await;
-                    outcome.notes.extend(notes.iter().map(ToString::to_string));
+                    if let (Ok(_), Some(version)) = (self.adapter.as_aegis(), &task.version) {
+                        outcome.notes.extend(untested_note(version));
+                    }
+                    if !task.is_rollback {
+                        let notes = session.store_notes().await;
+                        outcome.notes.extend(notes.iter().map(ToString::to_string));
+                    }
                 }
                 outcome
             }
@@ -183,15 +181,10 @@ impl Protector {
                 outcome.notes.extend(removed.map(|it| it.to_string()));
                 outcome
             }
-            DataEffect::Replay => {
-                let replay = async {
-                    procedure::confirm_reported(&mut session).await?;
-                    session.replay().await
-                };
-                replay
-                    .await
-                    .map_err(|why| Failure::new(FailureKind::Transient, why.to_string()))?
-            }
+            DataEffect::Replay => session
+                .replay()
+                .await
+                .map_err(|why| Failure::new(FailureKind::Transient, why.to_string()))?,
         };
         outcome.notes.append(&mut settings_notes);
         for note in &outcome.notes {
@@ -280,13 +273,11 @@ impl Protector {
 
     /// Checks that a `--back-up-data` copy fits, and also the files that its restore would replace.
     pub async fn check_whole_copy(&self) -> Result<(), Failure> {
-        let check = async {
-            let mut session = Session::open(self).await?;
-            session.process().await?;
-            let records = session.load().await?;
-            procedure::check_room(&mut session, &records, 2).await
-        };
-        check.await.map_err(|why| Hold::Failed(why).into())
+        let mut session = Session::open(self).await.map_err(Hold::Failed)?;
+        session.process().await.map_err(Hold::Failed)?;
+        let records = session.load().await.map_err(Hold::Failed)?;
+        let checked = procedure::check_room(&mut session, &records, 2).await;
+        checked.map_err(|why| Hold::Failed(why).into())
     }
 
     /// Whether such a copy must be restored before this binary starts. If that is unknown, it must.
@@ -320,8 +311,7 @@ impl Protector {
             session.move_store().await;
         }
         let now_ms = unix_ms();
-        let next_expiry = *self.memory.next_expiry.borrow();
-        if next_expiry.is_some_and(|at_ms| at_ms.is_none_or(|at_ms| now_ms < at_ms)) {
+        if now_ms < *self.memory.next_expiry.borrow() {
             return;
         }
         let Some(session) = Session::try_open(self).await else {
@@ -331,7 +321,7 @@ impl Protector {
         if let Err(why) = expire.await {
             tracing::warn!(%why, "cannot delete the expired copies of the data");
             let retry_ms = now_ms.saturating_add(EXPIRY_RETRY_MS);
-            self.memory.next_expiry.send_replace(Some(Some(retry_ms)));
+            self.memory.next_expiry.send_replace(retry_ms);
         }
     }
 }

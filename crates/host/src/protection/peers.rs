@@ -49,12 +49,8 @@ impl Session<'_> {
         self.persist().await?;
         let mut settings = local_settings(&protector.address, self.state.last_launch()).await?;
         let members = protector.link.peers().into_iter().map(|peer| peer.address);
-        let names: BTreeSet<String> = self
-            .replication_targets()
-            .into_iter()
-            .chain(members)
-            .filter(|peer| self.state.replicates && !peer.is_empty())
-            .collect();
+        let mut names = BTreeSet::from_iter(members.chain(self.replication_targets()));
+        names.retain(|name| self.state.replicates && !name.is_empty());
         let resolved = join_all(names.iter().map(|name| resolve(name))).await;
         settings.peers = resolved.iter().flatten().map(SocketAddr::ip).collect();
         let has_peers = !settings.peers.is_empty();
@@ -72,11 +68,9 @@ impl Session<'_> {
             }
             settings.peers.extend(protector.peer_sources());
         }
-        Ok((settings.refuses_clients || has_peers).then(|| Settings {
-            clients_wait: protector.clients_wait,
-            balancers: protector.readiness.agent_check_clients(),
-            ..settings
-        }))
+        settings.clients_wait = protector.clients_wait;
+        settings.balancers = protector.readiness.agent_check_clients();
+        Ok((settings.refuses_clients || has_peers).then_some(settings))
     }
 
     /// Returns the `host:port` of each database that this one sends its writes to.
@@ -160,13 +154,11 @@ impl Protector {
     /// Whether peers can replicate to this node. A database that does not respond is taken to be as
     /// it was last seen. If it replicated then, waiting for it would only delay the protection.
     pub(super) async fn replicates(&self, last_seen: bool) -> bool {
-        let limit = if last_seen {
-            QUERY_TIMEOUT
-        } else {
-            Duration::MAX
-        };
-        let response = timeout(limit, self.adapter.accepts_replication()).await;
-        response.ok().flatten().unwrap_or(last_seen)
+        let accepts = self.adapter.accepts_replication();
+        match last_seen {
+            true => !matches!(timeout(QUERY_TIMEOUT, accepts).await, Ok(Some(false))),
+            false => accepts.await == Some(true),
+        }
     }
 
     /// Returns the lasting differences from the peers' row counts. Compares only until none is left

@@ -54,13 +54,11 @@ impl Protector {
         notes.extend((!neighbors.is_empty()).then_some(RebootNote::SharedHost(neighbors)));
         let mut unprotected = session.find_unprotected().await;
         unprotected.retain(|it| matches!(it, Finding::Forgotten(_)));
-        let outlook = notes.iter().map(RebootNote::outlook).max();
-        let notes = notes.iter().map(ToString::to_string);
+        let reboot_notes = notes.iter().map(ToString::to_string);
+        let forgotten = unprotected.iter().map(ToString::to_string);
         Ok(EffectOutput::Data(DataOutcome {
-            notes: notes
-                .chain(unprotected.iter().map(ToString::to_string))
-                .collect(),
-            outlook,
+            notes: reboot_notes.chain(forgotten).collect(),
+            outlook: notes.iter().map(RebootNote::outlook).max(),
             ..DataOutcome::default()
         }))
     }

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use aegis_updates_core::data::host::DataHost;
+use aegis_updates_core::data::procedure;
 use aegis_updates_core::data::replication::{Note, pauses_plan};
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::DataOutcome;
@@ -23,14 +24,6 @@ pub(super) const START_TIMEOUT: Duration = Duration::from_secs(25);
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Session<'_> {
-    /// Fails if peers replicate to this node and this host cannot run the listener.
-    pub(super) async fn check_listener(&mut self) -> Result<(), Unknown> {
-        match self.watch_for_outages().await? {
-            true => self.protector.helper.run(Job::ProbeListener).await,
-            false => Ok(()),
-        }
-    }
-
     /// Returns whether peers replicate to this node. If so, it is watched until the plan ends.
     pub(super) async fn watch_for_outages(&mut self) -> Result<bool, Unknown> {
         let settings = self.listener_settings(false).await?;
@@ -87,6 +80,7 @@ impl Session<'_> {
 
     /// Lets the listener replay the stored writes, and waits until clients can connect again.
     pub(super) async fn replay(&mut self) -> Result<DataOutcome, Unknown> {
+        procedure::confirm_reported(self).await?;
         let protector = self.protector;
         let mut gaps = Vec::new();
         if let Some(Coverage { listener, row_gaps }) = &self.state.restart_coverage {

@@ -106,7 +106,7 @@ impl<'a> Session<'a> {
         // that imports it after a crash must not see it during a restart, where `verify` imports it.
         let carry = records.restart.is_none().then(|| records.carry.clone());
         memory.carry.send_replace(carry);
-        let next_expiry = Some(records.next_expiry_unix_ms);
+        let next_expiry = records.next_expiry_unix_ms.unwrap_or(u64::MAX);
         memory.next_expiry.send_replace(next_expiry);
     }
 
@@ -239,7 +239,11 @@ impl DataHost for Session<'_> {
     }
 
     async fn check_write_store(&mut self) -> Result<(), Unknown> {
-        self.check_listener().await
+        // Only a node that peers replicate to needs the listener.
+        match self.watch_for_outages().await? {
+            true => self.protector.helper.run(Job::ProbeListener).await,
+            false => Ok(()),
+        }
     }
 
     async fn shut_out_clients(&mut self) -> Result<(), Unknown> {

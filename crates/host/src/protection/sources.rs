@@ -136,18 +136,14 @@ impl Protector {
         let members = self.link.peers();
         let mut sources = self.memory.sources.borrow().clone();
         if sources.plan != plan {
-            sources = Sources {
-                plan,
-                ..Sources::default()
-            };
+            sources = Sources::default();
         }
+        sources.plan = plan;
         let earlier = recent_clients(settings).await;
-        let reports = join_all(
-            members
-                .iter()
-                .map(|peer| self.link.sources_of(peer, settings.peers.clone())),
-        )
-        .await;
+        let requests = members
+            .iter()
+            .map(|peer| self.link.sources_of(peer, settings.peers.clone()));
+        let reports = join_all(requests).await;
         let clients = recent_clients(settings).await;
         for (peer, report) in members.iter().zip(reports) {
             if report.is_empty() {

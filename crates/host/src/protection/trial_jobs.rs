@@ -24,12 +24,11 @@ impl Session<'_> {
     ) -> Result<TrialOutcome, Unknown> {
         let (mut steps, mut absent) = (Vec::new(), None);
         for &binary in &trial.binaries {
-            let why = format!("binary {} is not on this host", binary.short());
             let launch = self.trial_launch(task, &trial.files, binary).await?;
             match self.find_release(binary).await {
-                Some(release) => steps.push(Step { release, launch }),
-                None if binary == task.target => return Err(Unknown::unavailable(why)),
-                None => {
+                Ok(release) => steps.push(Step { release, launch }),
+                Err(why) if binary == task.target => return Err(why),
+                Err(why) => {
                     absent = Some(Err(format!("cannot be started: {why}")));
                     break;
                 }
@@ -73,20 +72,21 @@ impl Session<'_> {
     }
 
     /// Returns the path of a stored or installed binary.
-    pub(super) async fn find_release(&self, binary: Digest) -> Option<PathBuf> {
+    pub(super) async fn find_release(&self, binary: Digest) -> Result<PathBuf, Unknown> {
         let install = self.protector.install.clone();
         let digests = self.protector.memory.digests.clone();
         let directories = match install.releases_dir() {
             Some(releases) => vec![releases.to_owned()],
             None => self.protector.binaries.clone(),
         };
-        run_blocking(move || {
+        let found = run_blocking(move || {
             let mut stored = directories.iter().map(|it| it.join(binary.to_string()));
             stored.find(|path| path.exists()).or_else(|| {
                 let is_installed = digests.hash_path(install.program()).ok() == Some(binary);
                 is_installed.then(|| install.swap_path().to_owned())
             })
-        })
-        .await
+        });
+        let why = format!("binary {} is not on this host", binary.short());
+        found.await.ok_or_else(|| Unknown::unavailable(why))
     }
 }

@@ -24,7 +24,6 @@ use std::time::{Duration, SystemTime};
 use aegis_updates_core::data::host::Fence;
 use aegis_updates_core::data::replication::Report;
 use aegis_updates_core::data::unknown::Unknown;
-use rustix::fs::{FlockOperation, flock};
 
 use crate::copies::is_missing;
 use crate::process::ProcessIdentity;
@@ -38,43 +37,31 @@ pub struct Control {
     directory: PathBuf,
 }
 
-/// An empty file with which the listener shows its state.
+/// The name of an empty file with which the listener shows its state.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Flag {
-    /// Every replicated write is stored. If `lock` is free, the listener was killed.
-    Active,
-    /// Peers and clients reach the database.
-    Open,
-    /// Clients may be refused, so the daemon must use `FENCE_SOURCE`.
-    Marker,
-    /// The same for `FENCE_SOURCE_V6`.
-    MarkerV6,
-    /// The fence cut a request.
-    Cut,
-    /// The hold has no fence, because a request could not be cut.
-    Unfenced,
-    /// The listener did not run for a while. This is part of the report.
-    Paused,
-}
+pub(super) struct Flag(&'static str);
 
 impl Flag {
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Active => "active",
-            Self::Open => "open",
-            Self::Marker => "marker",
-            Self::MarkerV6 => "marker.v6",
-            Self::Cut => "cut",
-            Self::Unfenced => "unfenced",
-            Self::Paused => "paused",
-        }
-    }
+    /// Every replicated write is stored. If `lock` is free, the listener was killed.
+    pub const ACTIVE: Self = Self("active");
+    /// Peers and clients reach the database.
+    pub const OPEN: Self = Self("open");
+    /// Clients may be refused, so the daemon must use `FENCE_SOURCE`.
+    pub const MARKER: Self = Self("marker");
+    /// The same for `FENCE_SOURCE_V6`.
+    pub const MARKER_V6: Self = Self("marker.v6");
+    /// The fence cut a request.
+    pub const CUT: Self = Self("cut");
+    /// The hold has no fence, because a request could not be cut.
+    pub const UNFENCED: Self = Self("unfenced");
+    /// The listener did not run for a while. This is part of the report.
+    pub const PAUSED: Self = Self("paused");
 }
 
 /// Returns the file that exists while this host may refuse its database's clients. `directory` is
 /// that of the data checks.
 pub fn fence_marker(directory: &Path) -> PathBuf {
-    Control::new(directory).directory.join(Flag::Marker.name())
+    Control::new(directory).directory.join(Flag::MARKER.0)
 }
 
 impl Control {
@@ -130,22 +117,22 @@ impl Control {
     }
 
     pub(super) fn set(&self, flag: Flag, is_set: bool) -> Result<(), Error> {
-        self.set_file(flag.name(), is_set)
+        self.set_file(flag.0, is_set)
     }
 
     /// Shows the daemon the address family of the database whose clients may be refused, if any.
     pub(super) fn set_marker(&self, database: Option<SocketAddr>) -> Result<(), Error> {
-        self.set(Flag::Marker, database.is_some_and(|it| it.is_ipv4()))?;
-        self.set(Flag::MarkerV6, database.is_some_and(|it| it.is_ipv6()))
+        self.set(Flag::MARKER, database.is_some_and(|it| it.is_ipv4()))?;
+        self.set(Flag::MARKER_V6, database.is_some_and(|it| it.is_ipv6()))
     }
 
     fn has(&self, flag: Flag) -> bool {
-        self.directory.join(flag.name()).exists()
+        self.directory.join(flag.0).exists()
     }
 
     /// A flag that cannot be read is neither set (`has`) nor clear.
     fn is_clear(&self, flag: Flag) -> bool {
-        is_missing(&self.directory.join(flag.name()))
+        is_missing(&self.directory.join(flag.0))
     }
 
     /// Records that this listener's rules are in place. A symbolic link is atomic, and needs no free
@@ -163,7 +150,7 @@ impl Control {
         }
         match fs::read_link(self.directory.join("listener")) {
             Ok(id) => id.to_str()?.parse().ok(),
-            Err(_) => self.has(Flag::Active).then_some(0),
+            Err(_) => self.has(Flag::ACTIVE).then_some(0),
         }
     }
 
@@ -173,14 +160,14 @@ impl Control {
         let path = self.directory.join("fence");
         // A partial file does not parse, so it is no fence.
         let written = fs::write(&path, serde_json::json!([listener, number]).to_string());
-        written.or_else(|_| self.set(Flag::Unfenced, true))
+        written.or_else(|_| self.set(Flag::UNFENCED, true))
     }
 
     /// Ends the fence. It must be called before anything can write to the database.
     pub(crate) fn lower_fence(&self) -> Result<(), Error> {
         self.remove("fence")?;
-        self.set(Flag::Cut, false)?;
-        self.set(Flag::Unfenced, false)
+        self.set(Flag::CUT, false)?;
+        self.set(Flag::UNFENCED, false)
     }
 
     /// Returns the fence, if the listener that raised it is still running.
@@ -192,29 +179,29 @@ impl Control {
 
     /// Whether the fence cut a request that the database was not seen to finish.
     pub fn has_running_request(&self) -> bool {
-        !self.is_clear(Flag::Cut)
+        !self.is_clear(Flag::CUT)
     }
 
     pub fn is_running(&self) -> bool {
         let lock = File::open(self.directory.join("lock"));
-        lock.is_ok_and(|lock| flock(&lock, FlockOperation::NonBlockingLockShared).is_err())
+        lock.is_ok_and(|lock| lock.try_lock_shared().is_err())
     }
 
     /// Whether a listener is running and receives the peers' writes.
     pub(crate) fn is_intercepting_writes(&self) -> bool {
-        self.has(Flag::Active) && self.is_running()
+        self.has(Flag::ACTIVE) && self.is_running()
     }
 
     /// Whether the listener has done all that it can to keep writes from the database.
     pub fn is_holding(&self, refuses_clients: bool) -> bool {
         self.is_intercepting_writes()
-            && (!refuses_clients || self.fence().is_some() || self.has(Flag::Unfenced))
+            && (!refuses_clients || self.fence().is_some() || self.has(Flag::UNFENCED))
     }
 
     /// Whether the listener has replayed every write, and clients can connect again.
     pub fn is_finished(&self) -> bool {
-        let is_open = !self.is_running() || self.has(Flag::Open);
-        is_open && self.is_clear(Flag::Active) && self.is_queue_empty()
+        let is_open = !self.is_running() || self.has(Flag::OPEN);
+        is_open && self.is_clear(Flag::ACTIVE) && self.is_queue_empty()
     }
 
     fn is_queue_empty(&self) -> bool {
@@ -234,8 +221,8 @@ impl Control {
         let path = self.directory.join("lock");
         let lock = File::open(&path).map_err(io_context("open", &path))?;
         for _ in 0..10 {
-            if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok() {
-                self.set(Flag::Active, false)?;
+            if lock.try_lock().is_ok() {
+                self.set(Flag::ACTIVE, false)?;
                 self.remove("listener")?;
                 return Ok(Some(lock));
             }
@@ -249,7 +236,7 @@ impl Control {
         let mut report: Report = report.map_err(failed)?.unwrap_or_default();
         let refusals = fs::metadata(self.directory.join("lock")).map_or(0, |lock| lock.len());
         report.dropped = report.dropped.max(refusals);
-        report.paused = self.has(Flag::Paused);
+        report.paused = self.has(Flag::PAUSED);
         Ok(report)
     }
 
@@ -267,7 +254,7 @@ impl Control {
 
     pub(crate) fn clear_report(&self) -> Result<(), Unknown> {
         self.touch("lock").map_err(failed)?;
-        self.set(Flag::Paused, false).map_err(failed)?;
+        self.set(Flag::PAUSED, false).map_err(failed)?;
         self.remove("report.json").map_err(failed)
     }
 
@@ -307,7 +294,7 @@ impl Control {
 
 /// Converts an error for the daemon. Unlike `Unknown::from`, it does not single out a full disk.
 fn failed(error: Error) -> Unknown {
-    Unknown::failed(format!("{error}: {}", error.source))
+    Unknown::failed(files::describe(error))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! The lease counts only the time in which the listener ran and saw no renewal. A step of the wall
 //! clock or a suspended host therefore ends no fence.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
 use aegis_updates_core::data::replication::PAUSE_MAX_MS;
@@ -11,6 +11,7 @@ use tokio::time::sleep;
 
 use super::control::{Control, Flag};
 use crate::system::boot_clock;
+use crate::system::mutex::MutexExt;
 
 /// How long the lease lasts without renewal. It is longer than a daemon needs to restart.
 const LEASE_MS: u64 = 30_000;
@@ -54,14 +55,14 @@ impl Lease {
     fn tick(&self, elapsed_ms: u64, has_peers: bool) {
         if elapsed_ms <= PAUSE_MAX_MS {
             self.advance(elapsed_ms);
-        } else if has_peers && self.control.set(Flag::Paused, true).is_err() {
+        } else if has_peers && self.control.set(Flag::PAUSED, true).is_err() {
             self.control.note_refusal();
         }
     }
 
     /// Ages the lease, and returns whether it has expired.
     fn advance(&self, elapsed_ms: u64) -> bool {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.locked();
         let renewal = self.control.last_renewal();
         let age_ms = if last.0 == renewal {
             last.1 + elapsed_ms

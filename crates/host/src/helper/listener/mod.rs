@@ -26,11 +26,11 @@
 //!
 //! | File | Exists | The daemon infers |
 //! |---|---|---|
-//! | `Flag::Open` | In `Standby` | The replay is over, and clients can connect |
-//! | `Flag::Active` | From the diversion to the end of the replay | Peers' writes come here |
+//! | `Flag::OPEN` | In `Standby` | The replay is over, and clients can connect |
+//! | `Flag::ACTIVE` | From the diversion to the end of the replay | Peers' writes come here |
 //! | The fence | From `Fenced` to the end of the hold | No new write can start, so one count is enough |
-//! | `Flag::Cut` | With the fence | A disconnected client's request may still change the data |
-//! | `Flag::Unfenced` | Instead of the fence | No fence will come, so it must count repeatedly |
+//! | `Flag::CUT` | With the fence | A disconnected client's request may still change the data |
+//! | `Flag::UNFENCED` | Instead of the fence | No fence will come, so it must count repeatedly |
 //!
 //! The listener never touches the database's files. A stored write is acknowledged only once it is on
 //! disk, and every outcome other than delivery in order is in the report that the daemon reads:
@@ -142,7 +142,7 @@ struct Listener {
 ///
 /// After `start`, these are true whenever the lock is free, unless a transition has failed partway:
 ///
-/// | `rules.mode()` | `queue` | `Flag::Open` | `Flag::Active` |
+/// | `rules.mode()` | `queue` | `Flag::OPEN` | `Flag::ACTIVE` |
 /// |---|---|---|---|
 /// | `Standby` | `None` | Set | Clear |
 /// | `Diverting`, `Closing`, `Fenced` | `Some`, possibly empty | Clear | Set |
@@ -172,7 +172,7 @@ impl State {
 
     /// Stores every replicated write from now on, and tightens the rules to `at_least`.
     async fn divert(&mut self, at_least: Mode) -> Result<()> {
-        self.control.set(Flag::Open, false)?;
+        self.control.set(Flag::OPEN, false)?;
         if self.queue.is_none() {
             let open = || Queue::open(self.control.clone(), STORE_BYTES_MAX);
             self.queue = Some(block_in_place(open)?);
@@ -182,7 +182,7 @@ impl State {
         if is_too_lax {
             self.rules.set(at_least).await?;
         }
-        Ok(self.control.set(Flag::Active, true)?)
+        Ok(self.control.set(Flag::ACTIVE, true)?)
     }
 
     /// Lets peers and clients reach the database. The queue must be empty.
@@ -190,7 +190,7 @@ impl State {
         self.rules.set(Mode::Standby).await?;
         self.queue = None;
         self.is_overtaking = false;
-        Ok(self.control.set(Flag::Open, true)?)
+        Ok(self.control.set(Flag::OPEN, true)?)
     }
 }
 
@@ -204,17 +204,17 @@ enum Replayed {
     HeldAgain,
 }
 
-/// Clears `Flag::Active`, unless the daemon holds the listener again.
+/// Clears `Flag::ACTIVE`, unless the daemon holds the listener again.
 ///
-/// No lock covers both processes. This side clears `Active` and then reads the release, while the daemon
-/// withdraws the release and then waits for `Active`. At least one therefore sees the other's change,
+/// No lock covers both processes. This side clears `ACTIVE` and then reads the release, while the daemon
+/// withdraws the release and then waits for `ACTIVE`. At least one therefore sees the other's change,
 /// and the daemon never relies on a diversion that is about to end.
 fn finish_replay(control: &Control, lease: &Lease) -> Result<Replayed> {
-    control.set(Flag::Active, false)?;
+    control.set(Flag::ACTIVE, false)?;
     if lease.is_released() {
         return Ok(Replayed::Released);
     }
-    control.set(Flag::Active, true)?;
+    control.set(Flag::ACTIVE, true)?;
     Ok(Replayed::HeldAgain)
 }
 
@@ -281,7 +281,7 @@ pub async fn run(settings: Settings, directory: &Path) -> Result<()> {
 async fn listen(settings: Settings, control: &Control, connections: TaskTracker) -> Result<()> {
     // A listener that was killed may have left these behind.
     control.lower_fence()?;
-    control.set(Flag::Open, false)?;
+    control.set(Flag::OPEN, false)?;
     if settings.refuses_clients && settings.database.is_ipv6() {
         rules::add_ipv6_source().await?;
     }
@@ -407,15 +407,15 @@ impl Listener {
         );
         // A request that cannot be cut must be able to finish, or the database would never exit.
         if disconnected.is_err() || forwarded.is_err() {
-            return Ok(self.control.set(Flag::Unfenced, true)?);
+            return Ok(self.control.set(Flag::UNFENCED, true)?);
         }
         self.state.lock().await.rules.set(Mode::Fenced).await?;
         // A handshake may have completed since. If this fails, `settle` still reports the request.
         let _ = clients.disconnect(Duration::ZERO).await;
         let has_running_request = clients.settle().await;
         // Aegis finishes a statement whose client is gone. The fence only excludes new requests, so it
-        // is raised anyway. `Cut` comes first, so that the daemon never sees the fence without it.
-        self.control.set(Flag::Cut, has_running_request)?;
+        // is raised anyway. `CUT` comes first, so that the daemon never sees the fence without it.
+        self.control.set(Flag::CUT, has_running_request)?;
         Ok(self.control.raise_fence(number)?)
     }
 
@@ -504,7 +504,7 @@ mod step_tests {
         let control = Control::new(directory.path());
         let lease = Lease::new(control.clone());
         control.hold().unwrap();
-        control.set(Flag::Active, true).unwrap();
+        control.set(Flag::ACTIVE, true).unwrap();
         assert_eq!(
             finish_replay(&control, &lease).unwrap(),
             Replayed::HeldAgain

@@ -19,7 +19,7 @@ use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 
 use super::rules::Mode;
-use super::upstream::{Delivery, QUERY_PATH, REPLICATED_HEADER, own_socket};
+use super::upstream::{Delivery, NoResponse, QUERY_PATH, REPLICATED_HEADER, own_socket};
 use super::waiting::{self, Connection};
 use super::{CLIENT_WAIT, Listener, POLL_INTERVAL, Settings};
 
@@ -27,11 +27,6 @@ use super::{CLIENT_WAIT, Listener, POLL_INTERVAL, Settings};
 const BODY_MAX: usize = 10 << 20;
 const CONNECTION_TIMEOUT: Duration = CLIENT_WAIT.saturating_add(Duration::from_secs(30));
 const BACKLOG: u32 = 1024;
-
-/// Closes the connection, because any response would suggest that the database is running.
-#[derive(Debug, thiserror::Error)]
-#[error("the database did not respond")]
-struct NoResponse(Delivery);
 
 /// Opens a transparent socket for each address family in which a peer can reach the database.
 pub fn bind(settings: &Settings) -> io::Result<Vec<TcpListener>> {
@@ -92,23 +87,20 @@ async fn respond(
     let (request, unavailable) = (request.map(Body::new), StatusCode::SERVICE_UNAVAILABLE);
     let (method, path) = (request.method(), request.uri().path());
     let is_read = method.is_safe();
+    let is_probe = path == "/health" || path.starts_with("/api/v1/cluster/");
     // If the database stays down, a read fails at once, because a proxy can repeat it elsewhere.
-    if path == "/health"
-        || path.starts_with("/api/v1/cluster/")
-        || is_read && !listener.state.lock().await.rules.makes_clients_wait()
-    {
-        return forward(listener, request).await;
+    if is_probe || (is_read && !listener.state.lock().await.rules.makes_clients_wait()) {
+        return listener.upstream.send(request).await;
     }
     // A client may share a peer's address.
-    if method != Method::POST
-        || path != QUERY_PATH
-        || !request.headers().contains_key(REPLICATED_HEADER)
-    {
+    let is_query = method == Method::POST && path == QUERY_PATH;
+    if !is_query || !request.headers().contains_key(REPLICATED_HEADER) {
         let Some(token) = waiting::admit(listener, connection).await else {
             return Ok(reply(unavailable));
         };
         let _writing = (!is_read).then_some(token);
-        return forward(listener, request.map(|body| connection.guard(body))).await;
+        let request = request.map(|body| connection.guard(body));
+        return listener.upstream.send(request).await;
     }
     let (parts, body) = request.into_parts();
     let Ok(statement) = to_bytes(body, BODY_MAX).await else {
@@ -120,7 +112,7 @@ async fn respond(
     };
     if let Some(_writing) = writing {
         let request = Request::from_parts(parts, statement.clone().into());
-        match forward(listener, request).await {
+        match listener.upstream.send(request).await {
             Err(NoResponse(Delivery::NotApplied)) => {}
             result => return result,
         }
@@ -146,14 +138,6 @@ async fn store(listener: Arc<Listener>, statement: Bytes) -> bool {
         .queue
         .as_mut()
         .is_some_and(|queue| block_in_place(|| queue.push(&statement)))
-}
-
-async fn forward(
-    listener: &Listener,
-    request: Request<Body>,
-) -> Result<Response<Body>, NoResponse> {
-    let response = listener.upstream.send(request).await.map_err(NoResponse)?;
-    Ok(response.map(Body::new))
 }
 
 fn reply(status: StatusCode) -> Response<Body> {

@@ -138,7 +138,7 @@ impl Queue {
         let directory = self.control.queue_directory();
         let undelivered = directory.with_file_name(format!("undelivered-{}", unix_ms()));
         files::rename_durably(&directory, &undelivered)?;
-        self.control.set(Flag::Active, false)
+        self.control.set(Flag::ACTIVE, false)
     }
 
     pub(crate) fn length(&self) -> usize {

@@ -124,15 +124,13 @@ impl Rules {
     /// Replaces the rules atomically, and returns once the new ones are in effect. Setting the same
     /// mode again ends a wait that has lasted `CLIENT_WAIT`.
     pub async fn set(&mut self, mode: Mode) -> Result<()> {
-        let waiting_since = match mode {
-            Mode::Off | Mode::Standby | Mode::Diverting => None,
+        let waiting_since = if mode < Mode::Closing {
+            None
+        } else if mode == self.mode {
+            self.waiting_since.filter(|at| at.elapsed() < CLIENT_WAIT)
+        } else {
             // The wait begins again with the fence, so a slow request leaves others the whole time.
-            Mode::Closing | Mode::Fenced if mode != self.mode => {
-                self.table.settings.clients_wait.then(Instant::now)
-            }
-            Mode::Closing | Mode::Fenced => {
-                self.waiting_since.filter(|at| at.elapsed() < CLIENT_WAIT)
-            }
+            self.table.settings.clients_wait.then(Instant::now)
         };
         if (mode, waiting_since) != (self.mode, self.waiting_since) {
             let flush = ["prerouting", "input"]
@@ -243,10 +241,10 @@ impl Table {
         let diverted = (!self.targets.is_empty()).then(|| "socket transparent 1 accept".to_owned());
         let mut rules = Vec::from_iter(diverted);
         if clients_wait {
-            let balancers = self.settings.balancers.iter();
-            rules.extend(
-                balancers.map(|it| format!("{SYN} {} saddr {it} goto refuse", family(*it))),
-            );
+            for &address in &self.settings.balancers {
+                let family = family(address);
+                rules.push(format!("{SYN} {family} saddr {address} goto refuse"));
+            }
             rules.push(format!("{SYN} drop"));
         }
         rules.push(refuse);

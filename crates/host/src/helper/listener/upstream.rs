@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, Response, StatusCode, header};
-use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
@@ -50,6 +49,12 @@ pub enum Delivery {
     InDoubt,
 }
 
+/// Holds `InDoubt` if the database may have received the request, and `NotApplied` otherwise. It closes
+/// a forwarded request's connection, because any response would suggest that the database is running.
+#[derive(Debug, thiserror::Error)]
+#[error("the database did not respond")]
+pub(crate) struct NoResponse(pub Delivery);
+
 impl Upstream {
     pub(crate) const fn new(settings: &Settings) -> Self {
         Self {
@@ -86,7 +91,7 @@ impl Upstream {
         let send = self.send_from(self.replay_source(), request);
         let response = match timeout(DELIVERY_TIMEOUT, send).await {
             Ok(Ok(response)) => response,
-            Ok(Err(delivery)) => return delivery,
+            Ok(Err(NoResponse(delivery))) => return delivery,
             Err(_) => return Delivery::InDoubt,
         };
         match response.status() {
@@ -96,7 +101,7 @@ impl Upstream {
             }
             StatusCode::SERVICE_UNAVAILABLE => Delivery::NotApplied,
             status if status.is_success() => {
-                let body = to_bytes(Body::new(response.into_body()), RESPONSE_MAX);
+                let body = to_bytes(response.into_body(), RESPONSE_MAX);
                 let Ok(Ok(body)) = timeout(HEALTH_TIMEOUT, body).await else {
                     return Delivery::Applied;
                 };
@@ -128,12 +133,8 @@ impl Upstream {
         }
     }
 
-    /// Sends a request on a new connection. The error is `InDoubt` if the database may have
-    /// received it, and `NotApplied` otherwise.
-    pub(crate) async fn send(
-        &self,
-        request: Request<Body>,
-    ) -> Result<Response<Incoming>, Delivery> {
+    /// Sends a request on a new connection.
+    pub(crate) async fn send(&self, request: Request<Body>) -> Result<Response<Body>, NoResponse> {
         self.send_from(fence_source(self.database.ip()), request)
             .await
     }
@@ -142,14 +143,15 @@ impl Upstream {
         &self,
         source: IpAddr,
         request: Request<Body>,
-    ) -> Result<Response<Incoming>, Delivery> {
+    ) -> Result<Response<Body>, NoResponse> {
         let connected = self.connect(source).await;
-        let stream = connected.map_err(|_| Delivery::NotApplied)?;
+        let stream = connected.map_err(|_| NoResponse(Delivery::NotApplied))?;
         let handshake = http1::handshake(TokioIo::new(stream)).await;
-        let (mut sender, connection) = handshake.map_err(|_| Delivery::NotApplied)?;
+        let (mut sender, connection) = handshake.map_err(|_| NoResponse(Delivery::NotApplied))?;
         tokio::spawn(connection);
         let response = sender.send_request(request).await;
-        response.map_err(|_| Delivery::InDoubt)
+        let response = response.map_err(|_| NoResponse(Delivery::InDoubt))?;
+        Ok(response.map(Body::new))
     }
 
     async fn connect(&self, source: IpAddr) -> io::Result<TcpStream> {

@@ -7,7 +7,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use axum::body::{Body, HttpBody};
+use axum::body::{Body, Bytes, HttpBody};
 use futures_util::StreamExt;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::sync::Semaphore;
@@ -82,12 +82,10 @@ impl Connection {
         if body.is_end_stream() {
             return body;
         }
-        Body::from_stream(
-            body.into_data_stream()
-                .map(move |part| match self.is_open() {
-                    true => part.map_err(io::Error::other),
-                    false => Err(io::ErrorKind::ConnectionAborted.into()),
-                }),
-        )
+        let check = move |part: Result<Bytes, axum::Error>| match self.is_open() {
+            true => part.map_err(io::Error::other),
+            false => Err(io::ErrorKind::ConnectionAborted.into()),
+        };
+        Body::from_stream(body.into_data_stream().map(check))
     }
 }

@@ -12,6 +12,7 @@ use crate::adapter::aegis::command_line::{CommandLine, DEFAULT_PORT};
 use crate::helper::Job;
 use crate::helper::file_jobs::Location;
 use crate::helper::new_directory::NewDirectory;
+use crate::installation::install::resolve;
 use crate::process::launch::Launch;
 use crate::process::pm2::ecosystem::Evaluation;
 use crate::process::pm2::{App, StoredApp};
@@ -168,8 +169,5 @@ impl NextStart {
 }
 
 pub(super) fn is_same_directory(one: &Path, other: &Path) -> bool {
-    one == other
-        || one
-            .canonicalize()
-            .is_ok_and(|one| other.canonicalize().is_ok_and(|other| one == other))
+    one == other || resolve(one) == resolve(other)
 }

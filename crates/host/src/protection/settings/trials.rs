@@ -140,10 +140,7 @@ impl Session<'_> {
         binary: Digest,
         launch: &Launch,
     ) -> Result<Option<String>, Unknown> {
-        let release = self.find_release(binary).await;
-        let release = release.ok_or_else(|| {
-            Unknown::unavailable(format!("binary {} is not on this host", binary.short()))
-        })?;
+        let release = self.find_release(binary).await?;
         let (location, launch) = match self.location() {
             Some(location) if self.is_isolated(launch) => (location, launch.clone()),
             _ => (

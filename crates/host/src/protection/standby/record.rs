@@ -10,7 +10,6 @@
 //! caller that needs both takes the session first.
 
 use std::ops::{Deref, DerefMut};
-use std::path::PathBuf;
 
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::data::replication::{Note, Report, Watch};
@@ -24,6 +23,8 @@ use crate::protection::Protector;
 use crate::protection::state::{Coverage, State};
 use crate::storage::files::{self, run_blocking};
 use crate::storage::json_file;
+
+const FILE: &str = "standby.json";
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -74,10 +75,6 @@ pub struct Standby<'a> {
 }
 
 impl Protector {
-    fn standby_path(&self) -> PathBuf {
-        self.helper.directory.join("standby.json")
-    }
-
     /// Locks the record, and loads it on first use. During a watch, it also refreshes `accepts_loss`,
     /// so that each loss is recorded under the plan's current consent.
     pub(in crate::protection) async fn standby(&self) -> Result<Standby<'_>, Unknown> {
@@ -98,7 +95,7 @@ impl Protector {
     }
 
     async fn load_standby(&self) -> Result<Cache, Unknown> {
-        let path = self.standby_path();
+        let path = self.helper.directory.join(FILE);
         let read = run_blocking(move || json_file::read::<Record>(&path)).await;
         let state = State::load(&self.helper).await?;
         // A damaged record must not keep the node from returning to rotation.
@@ -133,7 +130,8 @@ impl Standby<'_> {
     pub async fn save(&mut self) -> Result<(), Unknown> {
         let content = Some(serde_json::json!(self.cache.record));
         if content != self.cache.stored {
-            let (path, record) = (self.protector.standby_path(), self.cache.record.clone());
+            let path = self.protector.helper.directory.join(FILE);
+            let record = self.cache.record.clone();
             let saved = run_blocking(move || match record == Record::default() {
                 true => files::remove_durably(&path),
                 false => json_file::write(&path, &record),
