@@ -69,8 +69,8 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     patch(
         "import-skipped",
         "crates/core/src/data/procedure/carry.rs",
-        "if records.carry.is_import_due {",
-        "if records.carry.is_import_due && !PLANTED {",
+        "if self.records.carry.is_import_due {",
+        "if self.records.carry.is_import_due && !PLANTED {",
     ),
     // R6: a new listener vouches for the time before its start.
     patch(
@@ -189,15 +189,15 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     patch(
         "running-log-judged",
         "crates/core/src/data/other_files/evidence.rs",
-        "(stopped, Some(stopped),",
-        "(if PLANTED { now } else { stopped }, Some(stopped),",
+        "known.now = stopped;",
+        "if !PLANTED { known.now = stopped; }",
     ),
     // R13: a rollback leaves a log behind, which the next roll replays.
     patch(
         "stale-log-stays",
         "crates/core/src/data/other_files/evidence.rs",
-        "copy.filter(|_| !is_running)",
-        "copy.filter(|_| !is_running && !PLANTED)",
+        "start = with_restore(start, copy, &to_restore);",
+        "if !PLANTED { start = with_restore(start, copy, &to_restore); }",
     ),
     // R13: a restore pairs old files with a newer log.
     patch(

@@ -33,6 +33,10 @@ pub struct Run {
 }
 
 impl Run {
+    fn is_same_as(&self, other: Self) -> bool {
+        self.id == other.id && !self.is_from_another_boot(other.boot)
+    }
+
     pub fn is_from_another_boot(&self, boot: Option<Digest>) -> bool {
         self.boot.zip(boot).is_some_and(|(own, other)| own != other)
     }
@@ -147,11 +151,7 @@ impl Carry {
     /// Records what follows if the holder has exited.
     pub(super) fn note_exit(&mut self, memory: MemoryState, fence: Option<&Fence>) {
         let is_current = self.is_export_current(memory);
-        let has_exited = |it: &mut Holder| {
-            memory
-                .run
-                .is_none_or(|run| run.id != it.run.id || it.run.is_from_another_boot(run.boot))
-        };
+        let has_exited = |it: &mut Holder| memory.run.is_none_or(|run| !it.run.is_same_as(run));
         let Some(holder) = self.holder.take_if(has_exited) else {
             return;
         };

@@ -210,13 +210,10 @@ fn require_consent(facts: &Facts, proposal: Judgement) -> Result<Start, Stop> {
     // A refused login is the likely reason why a model was neither counted nor exported.
     let needs_export = facts.layout.storage != Storage::Memory
         && refused.iter().any(|loss| loss.amount == Amount::Uncounted);
-    let login = match &facts.live {
-        Live::Uncounted { why, .. } if needs_export && why.is_login() => Some(why.clone()),
-        _ => None,
-    };
+    let login = facts.live.failure().filter(|why| why.is_login());
     Err(Stop::Hold(Hold::WouldLose {
         action,
-        login,
+        login: login.filter(|_| needs_export).cloned(),
         consent: consent(policy, models_of(&refused)),
         losses: refused,
     }))
@@ -247,9 +244,8 @@ fn without_directory(facts: &Facts) -> Result<Vec<Loss>, Stop> {
         (Live::Counted(live), Storage::Memory) => Ok(live.losses(&Reading::default())),
         (Live::Uncounted { .. }, Storage::Memory) => {
             let stored = &facts.layout.restorable - &facts.layout.in_other_files;
-            let models = stored.union(&facts.layout.in_memory);
-            let loss = |model: &String| Loss::new(model, Amount::Uncounted);
-            Ok(models.map(loss).collect())
+            let models = &stored | &facts.layout.in_memory;
+            Ok(Loss::of_each(&models, &Amount::Uncounted))
         }
         // The data may be in files, but no trial can run without knowing where.
         (_, Storage::Unknown | Storage::Directory) if policy.skip_rehearsal => Ok(Vec::new()),
@@ -267,11 +263,9 @@ fn keep_files(losses: Vec<Loss>) -> Judgement {
 }
 
 /// Returns the loss of an unknown number of changes in each model.
-fn uncounted_changes(models: &BTreeSet<String>) -> Vec<Loss> {
+pub(super) fn uncounted_changes(models: &BTreeSet<String>) -> Vec<Loss> {
     let (now, copy, unread) = (None, None, Vec::new());
-    let amount = Amount::Changes { now, copy, unread };
-    let loss = |model: &String| Loss::new(model, amount.clone());
-    models.iter().map(loss).collect()
+    Loss::of_each(models, &Amount::Changes { now, copy, unread })
 }
 
 /// Returns the models in memory that a restart keeps. `target` is what the target read in its trial.

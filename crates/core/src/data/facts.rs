@@ -113,7 +113,10 @@ impl Live {
 impl Facts {
     /// Returns the files that hold every acknowledged write.
     pub(super) fn files(&self) -> Files {
-        self.situation.files()
+        match &self.situation {
+            Situation::Fenced { copy, .. } => Files::Copy(copy.clone()),
+            Situation::Verified | Situation::Exposed { .. } => Files::Live,
+        }
     }
 
     /// Whether the operator has accepted a loss in this model, by its name or through `other-files`.

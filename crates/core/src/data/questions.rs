@@ -147,10 +147,8 @@ impl Facts {
         model: &str,
     ) -> Result<&TrialOutcome, Stop> {
         // Naming the model also keeps the first trial from being taken as the answer.
-        let trial = Trial {
-            digests: [model.to_owned()].into(),
-            ..Trial::new(&self.files(), binaries)
-        };
+        let mut trial = Trial::new(&self.files(), binaries);
+        trial.digests.insert(model.to_owned());
         match self.trial(trial) {
             Err(Stop::Hold(Hold::NotRehearsed(why))) => Err(Hold::Failed(why).into()),
             result => result,

@@ -115,18 +115,12 @@ pub enum Amount {
     Uncounted,
 }
 
-impl Count {
-    pub const fn items(&self) -> Option<&Items> {
-        match self {
-            Self::Exact(items) | Self::Approximate(items) => Some(items),
-            Self::Refused(_) => None,
-        }
-    }
-}
-
 impl Reading {
     pub fn items(&self, model: &str) -> Option<&Items> {
-        self.models.get(model)?.items()
+        match self.models.get(model)? {
+            Count::Exact(items) | Count::Approximate(items) => Some(items),
+            Count::Refused(_) => None,
+        }
     }
 
     pub fn count(&self, model: &str, item: &str) -> Option<u64> {
@@ -318,6 +312,11 @@ impl Loss {
     pub fn new(model: &str, amount: Amount) -> Self {
         let model = model.to_owned();
         Self { model, amount }
+    }
+
+    pub(super) fn of_each(models: &BTreeSet<String>, amount: &Amount) -> Vec<Self> {
+        let loss = |model: &String| Self::new(model, amount.clone());
+        models.iter().map(loss).collect()
     }
 
     fn of_files(model: &str, files: Vec<String>) -> Option<Self> {

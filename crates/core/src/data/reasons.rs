@@ -221,13 +221,11 @@ impl fmt::Display for Export {
 
 impl fmt::Display for Consent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let command = if self.is_automatic {
-            "run `aegis-updates rollback` and "
-        } else {
-            ""
-        };
-        let models = join(&self.models, ",");
-        write!(f, "To proceed anyway, {command}add --accept-loss {models}")
+        f.write_str("To proceed anyway, ")?;
+        if self.is_automatic {
+            f.write_str("run `aegis-updates rollback` and ")?;
+        }
+        write!(f, "add --accept-loss {}", join(&self.models, ","))
     }
 }
 

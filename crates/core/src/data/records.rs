@@ -146,6 +146,13 @@ impl Origin {
     }
 }
 
+impl Pending {
+    pub(super) const fn new(start: Start, fence: Option<Fence>) -> Self {
+        let save = None;
+        Self { start, fence, save }
+    }
+}
+
 impl Restart {
     pub fn new(origin: Origin, task: DataTask) -> Self {
         Self {
@@ -275,12 +282,14 @@ impl Records {
             .restart
             .get_or_insert_with(|| Restart::new(origin, task.clone()));
         restart.task = task.clone();
-        restart.pending = Some(Pending {
-            start: Start::on_whole_copy(copy),
-            fence: None,
-            save: None,
-        });
+        restart.pending = Some(Pending::new(Start::on_whole_copy(copy), None));
         restart
+    }
+
+    /// Returns the models in memory that `binary` kept, if the last rehearsal was its own.
+    pub(super) fn survivors(&self, binary: Digest) -> Option<&BTreeSet<String>> {
+        let (rehearsed, survivors) = self.rehearsed.as_ref()?;
+        (*rehearsed == binary).then_some(survivors)
     }
 
     /// Whether files must be copied or restored before this binary starts.
@@ -319,26 +328,23 @@ impl Records {
     }
 
     pub fn status(&self) -> DataStatus {
-        let restart = self.restart.as_ref();
-        DataStatus {
-            missing: restart.map_or_else(BTreeSet::new, |restart| models_of(&restart.missing)),
-            rollback_loses: match &self.refused_rollback {
-                Some(Hold::WouldLose { consent, .. } | Hold::WouldMissWrites { consent, .. }) => {
-                    consent.models.clone()
-                }
-                _ => BTreeSet::new(),
-            },
-            rollback_needs_login: match &self.refused_rollback {
-                Some(Hold::WouldLose { login, .. }) => Some(login.is_some()),
-                Some(Hold::WouldMissWrites { .. }) => Some(false),
-                _ => None,
-            },
-            rollback_needs_skip_rehearsal: matches!(
-                &self.refused_rollback,
-                Some(Hold::NotRehearsed(why)) if !why.may_pass()
-            ),
-            ..DataStatus::default()
+        let mut status = DataStatus::default();
+        if let Some(restart) = &self.restart {
+            status.missing = models_of(&restart.missing);
         }
+        match &self.refused_rollback {
+            Some(Hold::WouldLose { consent, login, .. }) => {
+                status.rollback_loses = consent.models.clone();
+                status.rollback_needs_login = Some(login.is_some());
+            }
+            Some(Hold::WouldMissWrites { consent, .. }) => {
+                status.rollback_loses = consent.models.clone();
+                status.rollback_needs_login = Some(false);
+            }
+            Some(Hold::NotRehearsed(why)) => status.rollback_needs_skip_rehearsal = !why.may_pass(),
+            Some(_) | None => {}
+        }
+        status
     }
 }
 

@@ -216,11 +216,7 @@ impl Note {
             Self::StoreFull(_) => (None, LossCause::StoreFull),
             Self::Reordered => (None, LossCause::Reordered),
         };
-        (!is_accepted).then(|| LostData {
-            model: REPLICATED_WRITES.to_owned(),
-            records,
-            cause,
-        })
+        (!is_accepted).then(|| LostData::new(REPLICATED_WRITES, records, cause))
     }
 }
 

@@ -12,7 +12,6 @@
 use std::collections::BTreeSet;
 
 use super::copy::CopyId;
-use super::facts::Files;
 use super::host::Fence;
 use super::reading::Loss;
 use super::records::{Phase, Records, is_unbroken};
@@ -82,14 +81,6 @@ impl Situation {
     /// Whether the return to the copy undoes a conversion, which must then be repeated.
     pub(super) const fn undoes_conversion(&self) -> bool {
         matches!(self, Self::Fenced { was_converted, .. } if *was_converted)
-    }
-
-    /// Returns the files that hold every acknowledged write.
-    pub fn files(&self) -> Files {
-        match self {
-            Self::Fenced { copy, .. } => Files::Copy(copy.clone()),
-            Self::Verified | Self::Exposed { .. } => Files::Live,
-        }
     }
 
     /// Returns what those files are known to lack.

@@ -55,6 +55,16 @@ pub enum LossCause {
     Reordered,
 }
 
+impl LostData {
+    pub(super) fn new(model: &str, records: Option<u64>, cause: LossCause) -> Self {
+        Self {
+            model: model.to_owned(),
+            records,
+            cause,
+        }
+    }
+}
+
 impl fmt::Display for LostData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let model = &self.model;

@@ -47,14 +47,6 @@ pub(super) struct Verdict {
     pub findings: Vec<Finding>,
 }
 
-impl Verdict {
-    /// The node may serve.
-    pub fn passed(findings: Vec<Finding>) -> Self {
-        let missing = Vec::new();
-        Self { missing, findings }
-    }
-}
-
 pub(super) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Tolerance) -> Verdict {
     let mut verdict = Verdict::default();
     for part in expected {
@@ -69,13 +61,7 @@ pub(super) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Toleran
         };
         for loss in losses {
             let model = &loss.model;
-            let lost = |cause| {
-                Finding::Lost(LostData {
-                    model: model.clone(),
-                    records: loss.records(),
-                    cause,
-                })
-            };
+            let lost = |cause| Finding::Lost(LostData::new(model, loss.records(), cause));
             let is_served = actual.items(model).is_some();
             // A client with access can delete records, but cannot remove a route or damage a file.
             let may_be_clients = *basis != Basis::Exact && is_served && !damaged.contains(model);

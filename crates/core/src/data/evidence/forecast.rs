@@ -34,14 +34,12 @@ pub fn rollback(
             && new.reads_all_files(&loss.model, before.unwrap_or(&Reading::default()))
     };
     let (converted, lost): (Vec<_>, Vec<_>) = losses.into_iter().partition(can_convert);
-    let converted = converted
-        .into_iter()
-        .map(|Loss { model, .. }| Finding::RollbackConverts { model });
-    let lost = (!lost.is_empty()).then_some(Finding::RollbackWouldLose(lost));
-    let restart = old.run.as_ref().map(|run| Finding::RollbackRestart {
-        took_ms: run.restart_ms,
-    });
-    Ok(converted.chain(lost).chain(restart).collect())
+    let as_finding = |loss: Loss| Finding::RollbackConverts { model: loss.model };
+    let mut findings: Vec<Finding> = converted.into_iter().map(as_finding).collect();
+    findings.extend((!lost.is_empty()).then_some(Finding::RollbackWouldLose(lost)));
+    let restart_ms = old.run.as_ref().map(|run| run.restart_ms);
+    findings.extend(restart_ms.map(|took_ms| Finding::RollbackRestart { took_ms }));
+    Ok(findings)
 }
 
 fn unread_by_old(facts: &Facts, new: &Reading, old: &Reading) -> Result<Vec<Loss>, Stop> {

@@ -152,12 +152,11 @@ fn lost_by_unverified_binary(
     let Situation::Exposed { missing, .. } = &facts.situation else {
         return Ok(Vec::new());
     };
-    let unverified = match case {
-        Case::WriterReads(writer, _) if facts.writer != facts.task.target => {
-            facts.counted().or(Some(writer))
-        }
-        _ => facts.counted(),
+    let in_trial = match case {
+        Case::WriterReads(writer, _) if facts.writer != facts.task.target => Some(writer),
+        _ => None,
     };
+    let unverified = facts.counted().or(in_trial);
     let still_missing = missing.iter().filter_map(|loss| {
         let Some(earlier) = &facts.earlier else {
             return Some(loss.clone());

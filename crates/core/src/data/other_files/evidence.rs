@@ -10,12 +10,15 @@ use super::{OtherFiles, PATH_PREFIX, entry_of};
 use crate::base::digest::Digest;
 use crate::data::OTHER_FILES;
 use crate::data::copy::{CopyId, CopyKind};
-use crate::data::decision::{Restore, Start};
+use crate::data::decision::{Restore, Start, uncounted_changes};
 use crate::data::facts::{Facts, Files, Live, Question, Stop, Storage, Trial, TrialOutcome};
 use crate::data::reading::{Amount, Loss, merge};
 use crate::data::reasons::Hold;
 use crate::data::situation::Situation;
 use crate::data::unknown::Unknown;
+
+/// Stands for the listing of a copy that does not exist.
+static NO_FILES: OtherFiles = OtherFiles::new();
 
 pub struct Judgement {
     pub losses: Vec<Loss>,
@@ -84,7 +87,7 @@ fn still_missing(facts: &Facts, start: Start) -> Result<Judgement, Stop> {
             list(facts, Files::Live)?,
         ),
     };
-    let start = with_restore(start, copy, paths.iter());
+    let start = with_restore(start, copy, &paths);
     let lost = (!paths.is_empty()).then(|| Amount::ChangesSince(copy.clone()));
     Ok(Judgement::new(start, lost))
 }
@@ -99,23 +102,19 @@ fn cost_of_consent(facts: &Facts) -> Result<Vec<Loss>, Stop> {
     let Some(copy) = policy.restore_copy.as_ref().or(own) else {
         return Ok(Vec::new());
     };
-    let amount = Amount::ChangesSince(copy.clone());
-    possible_changes(facts, copy, &facts.layout.in_other_files, &amount)
+    let models = &possibly_changed(facts, copy)? & &facts.layout.in_other_files;
+    Ok(Loss::of_each(&models, &Amount::ChangesSince(copy.clone())))
 }
 
-/// Returns a loss of `amount` for each of `models` that may differ from the copy. A running process
-/// can hold changes that its files lack, so every model in which it has records counts.
-fn possible_changes(
-    facts: &Facts,
-    copy: &CopyId,
-    models: &BTreeSet<String>,
-    amount: &Amount,
-) -> Result<Vec<Loss>, Stop> {
-    let changed = facts.changed_since(copy)?;
-    let models = models.iter().filter(|model| {
-        changed.contains(*model) || facts.counted().is_some_and(|it| it.has_records(model))
-    });
-    Ok(models.map(|it| Loss::new(it, amount.clone())).collect())
+/// Returns the models that may differ from the copy. A running process can hold changes that its
+/// files lack, so every model in which it has records counts.
+fn possibly_changed(facts: &Facts, copy: &CopyId) -> Result<BTreeSet<String>, Stop> {
+    let mut models = facts.changed_since(copy)?;
+    if let Some(live) = facts.counted() {
+        let filled = live.models.keys().filter(|model| live.has_records(model));
+        models.extend(filled.cloned());
+    }
+    Ok(models)
 }
 
 /// Returns the files that the new release empties in its trial. An update restores nothing.
@@ -140,107 +139,123 @@ fn go_forward(facts: &Facts, mut start: Start) -> Result<Judgement, Stop> {
 
 /// Returns the losses that `rule` finds in a rollback or a restore, and adds their restores.
 fn roll_back(facts: &Facts, mut start: Start) -> Result<Judgement, Stop> {
-    let (writer, target) = (facts.writer, facts.task.target);
-    let restored = start.restored_copy().cloned();
-    let is_running = facts.live != Live::Stopped;
-    if restored.is_none() && writer == target || is_running && facts.task.policy.skip_rehearsal {
+    let Some(rollback) = gather(facts, &start)? else {
         return Ok(Judgement::new(start, None));
+    };
+    let risks = rollback.risks();
+    if risks.is_empty() {
+        start.cleared_entries = rollback.safe_entries();
+        return Ok(Judgement::new(start, None));
+    }
+    let paths_with = |kinds: &[Risk]| -> Vec<String> {
+        let paths = risks.keys().filter(|path| kinds.contains(&risks[*path]));
+        paths.cloned().collect()
+    };
+    let to_restore = paths_with(&[Risk::Unreadable, Risk::Mismatched]);
+    let mut unread = paths_with(&[Risk::Unreadable, Risk::Hidden]);
+    unread.retain(|path| rollback.now.contains_key(path));
+
+    let source = source_copy(facts, &start);
+    let mut losses = vec![discarded_changes(source.as_ref(), unread)];
+    if let Some(copy) = &source {
+        if rollback.revives_log(&to_restore) {
+            // The models stay in place, because the replay overwrites less than a restore would.
+            let logged = &facts.layout.restorable - &facts.layout.in_other_files;
+            let overwritten = &possibly_changed(facts, copy)? & &logged;
+            losses.extend(uncounted_changes(&overwritten));
+        }
+        // A running database's files may still change, so the decision after its stop selects them.
+        if facts.live == Live::Stopped {
+            start = with_restore(start, copy, &to_restore);
+        }
+    }
+    Ok(Judgement { losses, start })
+}
+
+/// Returns the copy that the files return to: the one of the restored models, or else the target's own.
+fn source_copy(facts: &Facts, start: &Start) -> Option<CopyId> {
+    let own = facts.targets_copy(CopyKind::BeforeUpdate);
+    start.restored_copy().or(own).cloned()
+}
+
+/// Gathers the input of `rule`. Returns `None` if no file is at stake, or if only the decision after
+/// the database's stop can tell.
+fn gather<'a>(facts: &'a Facts, start: &Start) -> Result<Option<Rollback<'a>>, Stop> {
+    let changes_binary = facts.writer != facts.task.target;
+    let restored = start.restored_copy();
+    let awaits_stop = facts.live != Live::Stopped && facts.task.policy.skip_rehearsal;
+    if awaits_stop || (restored.is_none() && !changes_binary) {
+        return Ok(None);
     }
     let now = list(facts, facts.files())?;
     if restored.is_none() && filled_entries(now).is_empty() {
-        return Ok(Judgement::new(start, None));
+        return Ok(None);
     }
-    let own_copy = facts.targets_copy(CopyKind::BeforeUpdate);
-    let copy = restored.as_ref().or(own_copy);
-    let none = OtherFiles::new();
-    let mut rollback = Rollback {
+    let source = source_copy(facts, start);
+    let rollback = Rollback {
         now,
-        copy: copy.map_or(Ok(&none), |copy| list(facts, Files::Copy(copy.clone())))?,
-        baselines: facts.file_history.baselines_after(target),
+        copy: source.map_or(Ok(&NO_FILES), |copy| list(facts, Files::Copy(copy)))?,
+        baselines: facts.file_history.baselines_after(facts.task.target),
         after_writer: None,
         after_target: None,
-        changes_binary: writer != target,
+        changes_binary,
         restores_models: restored.is_some(),
         target_reads_less: false,
     };
     let is_cleared =
         |path: &&str| start.cleared_entries.contains(entry_of(path)) && !has_log_name(path);
     if rollback.suspects().iter().all(is_cleared) {
-        return Ok(Judgement::new(start, None));
+        return Ok(None);
     }
-    if is_running {
-        // A running database's files prove nothing. They are judged again after its stop.
-        let Some([stopped, later @ ..]) = trial(facts, &[writer, target])?.map(|it| &it.stops[..])
-        else {
-            return Ok(Judgement::new(start, None));
-        };
-        (rollback.now, rollback.after_writer, rollback.after_target) =
-            (stopped, Some(stopped), later.first());
-    } else {
-        // Each runs alone, because the writer's start would apply a log that the target has to face.
-        let trials = [trial(facts, &[writer])?, trial(facts, &[target])?];
-        [rollback.after_writer, rollback.after_target] = trials.map(|it| it?.stops.first());
-        if let [Some(all), Some(read)] = trials.map(|it| it?.step(0).ok()) {
-            let is_comparable =
-                |model: &str| !all.is_approximate(model) && !facts.layout.in_memory.contains(model);
-            rollback.target_reads_less = !all.only(is_comparable).losses(read).is_empty();
-        }
-    }
-    let risks = rollback.risks();
-    if risks.is_empty() {
-        start.cleared_entries = rollback.safe_entries();
-        return Ok(Judgement::new(start, None));
-    }
-    let except = |kind| {
-        let others = risks.iter().filter(move |(_, risk)| **risk != kind);
-        others.map(|(path, _)| path)
-    };
-    let to_restore: Vec<&String> = except(Risk::Hidden).collect();
-    // The files of a running database may still change, so the decision after its stop selects them.
-    if let Some(copy) = copy.filter(|_| !is_running) {
-        start = with_restore(start, copy, to_restore.iter().copied());
-    }
-    let unread: Vec<String> = except(Risk::Mismatched)
-        .filter(|it| rollback.now.contains_key(*it))
-        .cloned()
-        .collect();
-    let amount = match copy {
-        Some(copy) if unread.is_empty() => Amount::ChangesSince(copy.clone()),
-        _ => changes(unread),
-    };
-    let mut judgement = Judgement::new(start, Some(amount));
-    if let Some(copy) = copy.filter(|_| rollback.revives_log(&to_restore)) {
-        // The models stay in place, because the replay overwrites less than a restore would.
-        let models = &facts.layout.restorable - &facts.layout.in_other_files;
-        let overwritten = possible_changes(facts, copy, &models, &changes(Vec::new()))?;
-        judgement.losses.extend(overwritten);
-    }
-    Ok(judgement)
+    add_trials(facts, rollback)
 }
 
-/// Returns an unknown number of changes. `unread` lists the files that the target cannot read.
-const fn changes(unread: Vec<String>) -> Amount {
+/// Adds what each binary leaves of the files. Returns `None` if a running database has no trial.
+fn add_trials<'a>(facts: &'a Facts, mut known: Rollback<'a>) -> Result<Option<Rollback<'a>>, Stop> {
+    let (writer, target) = (facts.writer, facts.task.target);
+    if facts.live == Live::Stopped {
+        // Each runs alone, because the writer's start would apply a log that the target has to face.
+        let (by_writer, by_target) = (trial(facts, &[writer])?, trial(facts, &[target])?);
+        known.after_writer = by_writer.and_then(|it| it.stops.first());
+        known.after_target = by_target.and_then(|it| it.stops.first());
+        if let Some(Ok(all)) = by_writer.map(|it| it.step(0))
+            && let Some(Ok(read)) = by_target.map(|it| it.step(0))
+        {
+            let is_comparable =
+                |model: &str| !all.is_approximate(model) && !facts.layout.in_memory.contains(model);
+            known.target_reads_less = !all.only(is_comparable).losses(read).is_empty();
+        }
+    } else {
+        // A running database's files prove nothing, so the writer's stop in a trial stands in for them.
+        let stops = trial(facts, &[writer, target])?.map(|it| &it.stops[..]);
+        let Some([stopped, later @ ..]) = stops else {
+            return Ok(None);
+        };
+        known.now = stopped;
+        known.after_writer = Some(stopped);
+        known.after_target = later.first();
+    }
+    Ok(Some(known))
+}
+
+/// Describes the loss by the files that the target cannot read, or else by the copy that replaces them.
+fn discarded_changes(source: Option<&CopyId>, unread: Vec<String>) -> Loss {
+    if let Some(copy) = source.filter(|_| unread.is_empty()) {
+        return Loss::new(OTHER_FILES, Amount::ChangesSince(copy.clone()));
+    }
     let (now, copy) = (None, None);
-    Amount::Changes { now, copy, unread }
+    Loss::new(OTHER_FILES, Amount::Changes { now, copy, unread })
 }
 
 /// Adds the restore of the entries that contain `paths`.
-fn with_restore<'a>(
-    mut start: Start,
-    copy: &CopyId,
-    paths: impl Iterator<Item = &'a String>,
-) -> Start {
-    let mut entries: BTreeSet<String> = paths
-        .map(|path| format!("{PATH_PREFIX}{}", entry_of(path)))
-        .collect();
+fn with_restore(mut start: Start, copy: &CopyId, paths: &[String]) -> Start {
+    let as_model = |path: &String| format!("{PATH_PREFIX}{}", entry_of(path));
+    let mut entries: BTreeSet<String> = paths.iter().map(as_model).collect();
     for planned in start.restores.iter().flat_map(|it| &it.models) {
         entries.retain(|entry| !planned.contains(entry));
     }
     if !entries.is_empty() {
-        start.restores.push(Restore {
-            models: Some(entries),
-            ..Restore::everything(copy)
-        });
+        start.restores.push(Restore::of_models(copy, entries, None));
     }
     start
 }

@@ -28,22 +28,19 @@ pub fn gained<'a>(files: &'a OtherFiles, earlier: &[&OtherFiles]) -> BTreeSet<&'
 pub fn emptied<'a>(before: &'a OtherFiles, after: &OtherFiles) -> BTreeSet<&'a str> {
     let mut successors = BTreeMap::<_, Vec<_>>::new();
     for (path, file) in filled(after).filter(|(path, _)| !before.contains_key(*path)) {
-        successors
-            .entry(family(path))
-            .or_default()
-            .push((path, file.content));
+        let similar = successors.entry(family(path)).or_default();
+        similar.push((path, file.content));
     }
-    let is_kept = |path: &String, file: &OtherFile| match after.get(path) {
-        Some(later) => !file.content.collapses_to(later.content),
-        None => successors
-            .get(&family(path))
-            .into_iter()
-            .flatten()
-            .any(|(name, content)| {
-                // A binary that cannot read a file may rename it, for example to `NAME.corrupt`.
-                let is_set_aside = name.starts_with(path) && *content == file.content;
-                !is_set_aside && !file.content.collapses_to(*content)
-            }),
+    let is_kept = |path: &String, file: &OtherFile| {
+        if let Some(later) = after.get(path) {
+            return !file.content.collapses_to(later.content);
+        }
+        let mut similar = successors.get(&family(path)).into_iter().flatten();
+        similar.any(|(name, content)| {
+            // A binary that cannot read a file may rename it, for example to `NAME.corrupt`.
+            let is_set_aside = name.starts_with(path) && *content == file.content;
+            !is_set_aside && !file.content.collapses_to(*content)
+        })
     };
     filled(before)
         .filter(|(path, file)| !is_kept(path, file))

@@ -90,10 +90,8 @@ impl History {
 
     /// Returns the baselines of the updates from this binary.
     fn baselines_after(&self, previous: Digest) -> Vec<&OtherFiles> {
-        let own = self
-            .baselines
-            .iter()
-            .filter(|it| it.binaries[0] == previous);
+        let is_own = |it: &&Baseline| it.binaries[0] == previous;
+        let own = self.baselines.iter().filter(is_own);
         own.map(|it| &it.files).collect()
     }
 

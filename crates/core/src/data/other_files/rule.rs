@@ -138,7 +138,7 @@ impl Rollback<'_> {
 
     /// Whether restoring `paths` brings back a log with records. The next start replays those over
     /// every model, and so overwrites newer values in the models that were not restored.
-    pub fn revives_log(&self, paths: &[&String]) -> bool {
+    pub fn revives_log(&self, paths: &[String]) -> bool {
         let comparison = Comparison::of(self);
         let is_restored = |path: &str| paths.iter().any(|it| entry_of(it) == entry_of(path));
         filled(self.copy).any(|(path, _)| is_restored(path) && comparison.is_log(path))

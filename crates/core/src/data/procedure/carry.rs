@@ -14,21 +14,19 @@ use crate::data::status::{LossCause, LostData};
 use crate::data::unknown::Unknown;
 use crate::data::verification::Verdict;
 
-/// Notices whether the process that held the memory has exited. Returns `None` for a database that
-/// keeps nothing only in memory.
-pub(super) async fn note_exit(
-    host: &mut impl DataHost,
-    records: &mut Records,
-) -> Result<Option<MemoryState>, Unknown> {
-    if host.layout().in_memory.is_empty() {
-        return Ok(None);
-    }
-    let memory = host.memory().await?;
-    records.carry.note_exit(memory, host.fence().as_ref());
-    Ok(Some(memory))
-}
-
 impl<H: DataHost> Step<'_, H> {
+    /// Notices whether the process that held the memory has exited. Returns `None` for a database that
+    /// keeps nothing only in memory.
+    pub(super) async fn note_exit(&mut self) -> Result<Option<MemoryState>, Unknown> {
+        if self.host.layout().in_memory.is_empty() {
+            return Ok(None);
+        }
+        let memory = self.host.memory().await?;
+        let fence = self.host.fence();
+        self.records.carry.note_exit(memory, fence.as_ref());
+        Ok(Some(memory))
+    }
+
     /// Exports the running process's memory, and returns the facts with what that leaves behind. A rehearsal
     /// only finds that out, and returns what will be carried. Otherwise returns a finding if the database
     /// refuses the export of its settings.
@@ -36,17 +34,17 @@ impl<H: DataHost> Step<'_, H> {
         &mut self,
         mut facts: Facts,
     ) -> Result<(Option<Finding>, Facts), Unknown> {
-        let (host, records) = (&mut *self.host, &mut self.records);
         // Both are read before the export, so that neither vouches for a later write.
-        let fence = host.fence();
-        let Some(memory) = note_exit(host, records).await? else {
+        let fence = self.host.fence();
+        let Some(memory) = self.note_exit().await? else {
             return Ok((None, facts));
         };
-        let carry = &mut records.carry;
-        if carry.export.is_empty() && records.restart.is_none() {
+        let carry = &mut self.records.carry;
+        if carry.export.is_empty() && self.records.restart.is_none() {
             carry.follow(memory, None);
         }
         let is_rehearsal = facts.is_rehearsal();
+        let is_hung = matches!(facts.live.failure(), Some(Unknown::NoResponse { .. }));
         match &mut facts.live {
             Live::Stopped => return Ok((None, facts)),
             Live::Uncounted { why, .. } if why.is_login() => {
@@ -59,10 +57,7 @@ impl<H: DataHost> Step<'_, H> {
                 in_use.clear();
                 return Ok((None, facts));
             }
-            Live::Uncounted {
-                why: Unknown::NoResponse { .. },
-                ..
-            } => return Ok((None, facts)),
+            Live::Uncounted { .. } if is_hung => return Ok((None, facts)),
             Live::Counted(_) | Live::Uncounted { .. } => {}
         }
         let mode = match carry.is_import_due {
@@ -70,7 +65,7 @@ impl<H: DataHost> Step<'_, H> {
             true => ExportMode::Merge,
             false => ExportMode::Replace,
         };
-        let finding = match host.export(mode).await {
+        let finding = match self.host.export(mode).await {
             Ok(mut exported) => {
                 let is_exported = carry.is_import_due && carry.export.secrets > 0;
                 if memory.written_unix_ms.is_some() && !is_exported {
@@ -97,6 +92,74 @@ impl<H: DataHost> Step<'_, H> {
         };
         Ok((finding, facts))
     }
+
+    /// Gives the running process what its predecessor held, and records what is gone. The caller stores
+    /// the records.
+    pub(super) async fn import(&mut self, binary: Digest) -> Result<(), Unknown> {
+        let fence = self.host.fence();
+        let Some(mut memory) = self.note_exit().await? else {
+            return Ok(());
+        };
+        if self.records.carry.may_have_lost {
+            self.settle_loss(binary, memory).await?;
+        }
+        if self.records.carry.is_import_due {
+            // The import replaces the evidence of what the predecessor held.
+            self.store().await?;
+            let export = self.records.carry.export;
+            let imported = self.host.import(export).await?;
+            if imported.secrets < export.secrets {
+                self.records.carry.lost.extend(self.host.layout().in_memory);
+            }
+            if let Some(restart) = &mut self.records.restart {
+                let findings = &mut restart.findings;
+                findings.retain(|it| !matches!(it, Finding::Carried(_)));
+                findings.extend((!imported.is_empty()).then_some(Finding::Carried(imported)));
+                if export.has_settings && !imported.has_settings {
+                    findings.push(Finding::Forgotten(vec![SETTINGS.to_owned()]));
+                }
+            }
+            self.records.carry.is_import_due = false;
+            // Clients may have written before the import.
+            self.records.carry.is_export_partial = memory.is_in_use() && fence.is_none();
+            memory.written_unix_ms = self.host.memory().await.unwrap_or(memory).written_unix_ms;
+            self.records.carry.follow(memory, fence);
+        } else if self.records.carry.holder.is_none() {
+            self.records.carry.follow(memory, fence);
+        }
+        Ok(())
+    }
+
+    /// Finds out whether the running process has read its predecessor's secrets from the files.
+    async fn settle_loss(&mut self, binary: Digest, memory: MemoryState) -> Result<(), Unknown> {
+        let has_secrets = match self.host.has_secrets().await {
+            Err(why) if why.is_interruption() || why == Unknown::sealed() => return Err(why),
+            answer => answer.ok(),
+        };
+        let survivors = self.records.survivors(binary);
+        let is_kept = match has_secrets {
+            // A client may have written them since `memory` was read.
+            Some(true) if !memory.is_in_use() && !self.host.memory().await?.is_in_use() => true,
+            Some(false) => false,
+            Some(true) | None => survivors.is_some_and(|models| !models.is_empty()),
+        };
+        self.records.carry.may_have_lost = false;
+        if is_kept {
+            // The older export would bring back secrets that were deleted since.
+            self.records.carry.export.secrets = 0;
+            self.records.carry.is_import_due &= self.records.carry.export.has_settings;
+            return Ok(());
+        }
+        let in_memory = self.host.layout().in_memory;
+        if let Some(reading) = &mut self.records.last_reading {
+            *reading = reading.only(|model| !in_memory.contains(model));
+        }
+        let restart = self.records.restart.as_ref();
+        let is_accepted = |model: &String| restart.is_some_and(|it| it.accepted.contains(model));
+        let lost = in_memory.into_iter().filter(|model| !is_accepted(model));
+        self.records.carry.lost.extend(lost);
+        Ok(())
+    }
 }
 
 /// Returns the stored secrets that another binary puts at risk (R13). A vault that has
@@ -108,47 +171,6 @@ fn hidden_by_seal(facts: &Facts) -> Option<Loss> {
     let has_served = facts.situation == Situation::Verified;
     (task.target != facts.writer && (has_served || !task.policy.recovery))
         .then(|| Loss::new(model, Amount::Files(files)))
-}
-
-/// Gives the running process what its predecessor held, and records what is gone. The caller stores
-/// the records.
-pub(super) async fn import(
-    host: &mut impl DataHost,
-    records: &mut Records,
-    binary: Digest,
-) -> Result<(), Unknown> {
-    let fence = host.fence();
-    let Some(mut memory) = note_exit(host, records).await? else {
-        return Ok(());
-    };
-    if records.carry.may_have_lost {
-        settle_loss(host, records, binary, memory).await?;
-    }
-    if records.carry.is_import_due {
-        // The import replaces the evidence of what the predecessor held.
-        host.store(records).await?;
-        let export = records.carry.export;
-        let imported = host.import(export).await?;
-        if imported.secrets < export.secrets {
-            records.carry.lost.extend(host.layout().in_memory);
-        }
-        if let Some(restart) = &mut records.restart {
-            let findings = &mut restart.findings;
-            findings.retain(|it| !matches!(it, Finding::Carried(_)));
-            findings.extend((!imported.is_empty()).then_some(Finding::Carried(imported)));
-            if export.has_settings && !imported.has_settings {
-                findings.push(Finding::Forgotten(vec![SETTINGS.to_owned()]));
-            }
-        }
-        records.carry.is_import_due = false;
-        // Clients may have written before the import.
-        records.carry.is_export_partial = memory.is_in_use() && fence.is_none();
-        memory.written_unix_ms = host.memory().await.unwrap_or(memory).written_unix_ms;
-        records.carry.follow(memory, fence);
-    } else if records.carry.holder.is_none() {
-        records.carry.follow(memory, fence);
-    }
-    Ok(())
 }
 
 /// Lets a node serve with a sealed vault, unless a rollback would unseal it (R12).
@@ -187,51 +209,9 @@ pub(super) async fn excuse_sealed(
     Ok(verdict)
 }
 
-/// Finds out whether the running process has read its predecessor's secrets from the files.
-async fn settle_loss(
-    host: &mut impl DataHost,
-    records: &mut Records,
-    binary: Digest,
-    memory: MemoryState,
-) -> Result<(), Unknown> {
-    let has_secrets = match host.has_secrets().await {
-        Err(why) if why.is_interruption() || why == Unknown::sealed() => return Err(why),
-        answer => answer.ok(),
-    };
-    let is_kept = match has_secrets {
-        // A client may have written them since `memory` was read.
-        Some(true) if !memory.is_in_use() && !host.memory().await?.is_in_use() => true,
-        Some(false) => false,
-        _ => {
-            let rehearsed = records.rehearsed.as_ref();
-            rehearsed.is_some_and(|(known, survivors)| *known == binary && !survivors.is_empty())
-        }
-    };
-    records.carry.may_have_lost = false;
-    if is_kept {
-        // The older export would bring back secrets that were deleted since.
-        records.carry.export.secrets = 0;
-        records.carry.is_import_due &= records.carry.export.has_settings;
-        return Ok(());
-    }
-    let in_memory = host.layout().in_memory;
-    if let Some(reading) = &mut records.last_reading {
-        *reading = reading.only(|model| !in_memory.contains(model));
-    }
-    let restart = records.restart.as_ref();
-    let is_accepted = |model: &String| restart.is_some_and(|it| it.accepted.contains(model));
-    let lost = in_memory.into_iter().filter(|model| !is_accepted(model));
-    records.carry.lost.extend(lost);
-    Ok(())
-}
-
 /// Returns the losses that have not reached the ledger yet.
 pub fn lost_in_crash(records: &Records) -> Vec<LostData> {
-    let lost = |model: &String| LostData {
-        model: model.clone(),
-        records: None,
-        cause: LossCause::Restart,
-    };
+    let lost = |model: &String| LostData::new(model, None, LossCause::Restart);
     records.carry.lost.iter().map(lost).collect()
 }
 
@@ -245,21 +225,21 @@ pub async fn confirm_crash_reported(host: &mut impl DataHost) -> Result<(), Unkn
 /// Handles an unplanned restart, and deletes the export once the plan has ended.
 /// Does nothing during a planned restart.
 pub async fn catch_up(host: &mut impl DataHost, is_plan_active: bool) -> Result<(), Unknown> {
-    let mut records = host.load().await?;
-    if records.restart.is_some() || records.is_uncountable {
+    let mut step = Step::load(host).await?;
+    if step.records.restart.is_some() || step.records.is_uncountable {
         return Ok(());
     }
-    let result = match host.process().await? {
-        Process::Running(binary) => import(host, &mut records, binary).await,
-        Process::Stopped { .. } => note_exit(host, &mut records).await.map(drop),
+    let result = match step.host.process().await? {
+        Process::Running(binary) => step.import(binary).await,
+        Process::Stopped { .. } => step.note_exit().await.map(drop),
     };
-    let is_spent = result.is_ok() && !is_plan_active && !records.carry.is_import_due;
+    let is_spent = result.is_ok() && !is_plan_active && !step.records.carry.is_import_due;
     if is_spent {
-        records.carry.export = Export::default();
+        step.records.carry.export = Export::default();
     }
-    host.store(&records).await?;
+    step.store().await?;
     if is_spent {
-        host.delete_export().await?;
+        step.host.delete_export().await?;
     }
     result
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::questions::run_trial;
 use crate::base::digest::Digest;
 use crate::data::OTHER_FILES;
-use crate::data::facts::{Files, Storage, Trial};
+use crate::data::facts::{Files, Layout, Storage, Trial};
 use crate::data::host::{DataHost, Fence, Sampling};
 use crate::data::other_files::PATH_PREFIX;
 use crate::data::reading::{Reading, models_of};
@@ -35,7 +35,9 @@ pub(super) async fn compare(
         Err(why) if why.is_login() => match read(host, restart, Files::Live, binary).await? {
             Some(reading) => reading,
             None if restart.origin.reading.is_none() || binary == restart.origin.binary => {
-                return Ok((Verdict::passed(vec![Finding::NotCompared(why)]), None));
+                let mut verdict = Verdict::default();
+                verdict.findings.push(Finding::NotCompared(why));
+                return Ok((verdict, None));
             }
             None => return Err(why),
         },
@@ -69,7 +71,7 @@ pub(super) async fn compare(
             part.reading = part.reading.only(|model| !layout.in_memory.contains(model));
         }
     }
-    let tolerance = tolerance(host, records, restart, binary);
+    let tolerance = tolerance(layout, records, restart, binary);
     let mut verdict = judge(&expected, &actual, &tolerance);
     // Find out whether clients are still changing a model that has shrunk.
     let is_doubtful = !tolerance.reports_possible_loss && !verdict.missing.is_empty();
@@ -257,18 +259,12 @@ fn expected(
     parts
 }
 
-fn tolerance(
-    host: &impl DataHost,
-    records: &Records,
-    restart: &Restart,
-    binary: Digest,
-) -> Tolerance {
-    let layout = host.layout();
+fn tolerance(layout: Layout, records: &Records, restart: &Restart, binary: Digest) -> Tolerance {
     let mut unrecoverable = layout.in_memory;
     if layout.storage == Storage::Memory {
         unrecoverable.extend(layout.restorable.clone());
     }
-    if let Some((_, survivors)) = records.rehearsed.as_ref().filter(|it| it.0 == binary) {
+    if let Some(survivors) = records.survivors(binary) {
         unrecoverable.retain(|model| !survivors.contains(model));
     }
     if let Some((reading, _)) = &restart.origin.reading {

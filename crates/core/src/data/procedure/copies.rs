@@ -1,5 +1,6 @@
 //! Deletes the copies that have expired, and spare ones if space is short.
 
+use super::step::Step;
 use crate::base::digest::Digest;
 use crate::data::copy::{CopyId, CopyInfo, CopyKind, newest};
 use crate::data::expiry::{self, REPLACED_KEPT_MS, Reachable};
@@ -50,11 +51,22 @@ pub async fn retire_whole_copies(host: &mut impl DataHost, good: Digest) -> Resu
     Ok(())
 }
 
-/// Keeps a copy of replaced files until its age limit. The caller stores the records.
-pub(super) fn retain_replaced(host: &impl DataHost, records: &mut Records, copy: CopyId) {
-    let until_ms = host.unix_ms().saturating_add(REPLACED_KEPT_MS);
-    records.retained.entry(copy).or_insert(Some(until_ms));
-    records.next_expiry_unix_ms.get_or_insert(until_ms);
+impl<H: DataHost> Step<'_, H> {
+    /// Keeps a copy of replaced files until its age limit. The caller stores the records.
+    pub(super) fn retain_replaced(&mut self, copy: CopyId) {
+        let until_ms = self.host.unix_ms().saturating_add(REPLACED_KEPT_MS);
+        self.records.retained.entry(copy).or_insert(Some(until_ms));
+        self.records.next_expiry_unix_ms.get_or_insert(until_ms);
+    }
+
+    /// Deletes the converted copies that no restore needs. The next restart deletes any that remain.
+    pub(super) async fn delete_conversions(&mut self) {
+        for copy in self.host.copies().await.unwrap_or_default() {
+            if copy.id.is_converted() && !self.records.needs(&copy.id) {
+                let _ = self.host.delete(&copy.id).await;
+            }
+        }
+    }
 }
 
 /// Deletes the spare copies, and returns whether there were any.
@@ -68,15 +80,6 @@ pub(super) async fn delete_spare(
         host.delete(&copy.id).await?;
     }
     Ok(!copies.is_empty())
-}
-
-/// Deletes the converted copies that no restore needs. The next restart deletes any that remain.
-pub(super) async fn delete_conversions(host: &mut impl DataHost, records: &Records) {
-    for copy in host.copies().await.unwrap_or_default() {
-        if copy.id.is_converted() && !records.needs(&copy.id) {
-            let _ = host.delete(&copy.id).await;
-        }
-    }
 }
 
 /// Deletes the copies that no rollback can use. The caller stores the records.

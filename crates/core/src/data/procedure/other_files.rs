@@ -32,6 +32,21 @@ impl<H: DataHost> Step<'_, H> {
         }
     }
 
+    /// Whether a rollback must be decided again, because the process could not be counted and its stop may
+    /// have saved records of a model that the target lacks.
+    pub(super) async fn has_unseen_records(&mut self, restart: &Restart) -> Result<bool, Unknown> {
+        let (task, models) = (&restart.task, self.host.layout().in_other_files);
+        let is_unseen = restart.phase() == Phase::NotStarted && restart.origin.reading.is_none();
+        if !task.is_rollback || !is_unseen || models.is_empty() {
+            return Ok(false);
+        }
+        let copies = self.host.copies().await?;
+        match newest(&copies, CopyKind::BeforeUpdate, task.target) {
+            Some(copy) => Ok(!self.host.changed_models(copy).await?.is_disjoint(&models)),
+            None => Ok(false),
+        }
+    }
+
     /// Checks a rollback or a restore against the files that the stopped database has left.
     pub(super) async fn check_after_stop(
         &mut self,
@@ -50,23 +65,6 @@ impl<H: DataHost> Step<'_, H> {
         let facts = self.observe(task, process, Sampling::Once).await?;
         let (checked, _) = answer(self.host, facts, |it| decide_after_stop(it, &start)).await?;
         Ok(checked)
-    }
-}
-
-/// Whether a rollback must be decided again, because the process could not be counted and its stop may
-/// have saved records of a model that the target lacks.
-pub(super) async fn has_saved_unseen_models(
-    host: &mut impl DataHost,
-    restart: &Restart,
-) -> Result<bool, Unknown> {
-    let (task, models) = (&restart.task, host.layout().in_other_files);
-    let is_unseen = restart.phase() == Phase::NotStarted && restart.origin.reading.is_none();
-    if !task.is_rollback || !is_unseen || models.is_empty() {
-        return Ok(false);
-    }
-    match newest(&host.copies().await?, CopyKind::BeforeUpdate, task.target) {
-        Some(copy) => Ok(!host.changed_models(copy).await?.is_disjoint(&models)),
-        None => Ok(false),
     }
 }
 

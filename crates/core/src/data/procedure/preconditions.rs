@@ -2,65 +2,56 @@
 //! writes refuses the restart. Lesser gaps become remarks.
 
 use super::copies::check_room;
+use super::step::Step;
 use crate::data::OTHER_FILES;
 use crate::data::copy::CopyKind;
 use crate::data::decision::consent;
 use crate::data::facts::{Facts, Files, Live, Storage};
 use crate::data::host::DataHost;
 use crate::data::reasons::{Finding, Hold};
-use crate::data::records::Records;
 use crate::data::status::{LossCause, LostData};
 use crate::data::unknown::Unknown;
 use crate::plans::data_policy::REPLICATED_WRITES;
 
-/// Checks that the restart's copy fits. An update also needs room for the files that its rollback
-/// replaces, so that it can always be undone.
-pub(super) async fn check_room_for(
-    host: &mut impl DataHost,
-    records: &Records,
-    facts: &Facts,
-) -> Result<(), Hold> {
-    let task = &facts.task;
-    let is_same_binary = task.target == facts.writer;
-    let copies = match facts.layout.storage {
-        Storage::Memory | Storage::Unknown => return Ok(()),
-        // The files that the `--back-up-data` copy replaces are always saved.
-        _ if task.is_rollback && facts.targets_copy(CopyKind::WholeDirectory).is_some() => 1,
-        // The verified files already have a copy, or no rollback can use one.
-        _ if facts.files() != Files::Live || task.is_irreversible => return Ok(()),
-        // A full disk must not keep a binary from returning to its own files.
-        _ if task.is_rollback && is_same_binary => return Ok(()),
-        _ if task.is_rollback || is_same_binary => 1,
-        Storage::Directory => 2,
-    };
-    // The source of a restore is not spare, although no restart refers to it yet.
-    let mut records = records.clone();
-    if let Some(source) = &task.policy.restore_copy {
-        records.retained.insert(source.clone(), None);
+impl<H: DataHost> Step<'_, H> {
+    /// Checks that the restart's copy fits. An update also needs room for the files that its rollback
+    /// replaces, so that it can always be undone.
+    pub async fn check_room_for(&mut self, facts: &Facts) -> Result<(), Hold> {
+        let task = &facts.task;
+        let is_same_binary = task.target == facts.writer;
+        let copies = match facts.layout.storage {
+            Storage::Memory | Storage::Unknown => return Ok(()),
+            // The files that the `--back-up-data` copy replaces are always saved.
+            _ if task.is_rollback && facts.targets_copy(CopyKind::WholeDirectory).is_some() => 1,
+            // The verified files already have a copy, or no rollback can use one.
+            _ if facts.files() != Files::Live || task.is_irreversible => return Ok(()),
+            // A full disk must not keep a binary from returning to its own files.
+            _ if task.is_rollback && is_same_binary => return Ok(()),
+            _ if task.is_rollback || is_same_binary => 1,
+            Storage::Directory => 2,
+        };
+        // The source of a restore is not spare, although no restart refers to it yet.
+        let mut records = self.records.clone();
+        if let Some(source) = &task.policy.restore_copy {
+            records.retained.insert(source.clone(), None);
+        }
+        Ok(check_room(self.host, &records, copies).await?)
     }
-    Ok(check_room(host, &records, copies).await?)
-}
 
-/// Returns the findings if the restart may proceed although replicated writes are not stored.
-pub(super) fn without_write_store(
-    records: &Records,
-    facts: &Facts,
-    why: Unknown,
-) -> Result<Vec<Finding>, Hold> {
-    let policy = &facts.task.policy;
-    if policy.accepts(REPLICATED_WRITES) || policy.recovery && records.may_miss_writes {
-        return Ok(vec![Finding::WritesNotStored(why)]);
+    /// Returns the findings if the restart may proceed although replicated writes are not stored.
+    pub fn without_write_store(&self, facts: &Facts, why: Unknown) -> Result<Vec<Finding>, Hold> {
+        let policy = &facts.task.policy;
+        if policy.accepts(REPLICATED_WRITES) || policy.recovery && self.records.may_miss_writes {
+            return Ok(vec![Finding::WritesNotStored(why)]);
+        }
+        // A database that is down misses them whatever happens next.
+        if facts.live == Live::Stopped && facts.task.is_rollback {
+            let lost = LostData::new(REPLICATED_WRITES, None, LossCause::Interrupted);
+            return Ok(vec![Finding::Lost(lost)]);
+        }
+        let consent = consent(policy, [REPLICATED_WRITES.to_owned()].into());
+        Err(Hold::WouldMissWrites { why, consent })
     }
-    // A database that is down misses them whatever happens next.
-    if facts.live == Live::Stopped && facts.task.is_rollback {
-        return Ok(vec![Finding::Lost(LostData {
-            model: REPLICATED_WRITES.to_owned(),
-            records: None,
-            cause: LossCause::Interrupted,
-        })]);
-    }
-    let consent = consent(policy, [REPLICATED_WRITES.to_owned()].into());
-    Err(Hold::WouldMissWrites { why, consent })
 }
 
 /// Returns what an operator should know about the scope of the checks.

@@ -10,8 +10,8 @@
 
 use std::collections::BTreeSet;
 
-use super::copies::{check_room, delete_conversions};
-use super::preconditions::{check_room_for, remarks, without_write_store};
+use super::copies::check_room;
+use super::preconditions::remarks;
 use super::questions::answer;
 use super::step::Step;
 use crate::data::copy::CopyId;
@@ -34,18 +34,16 @@ pub struct Prepared {
 
 /// Finds out, while the node serves, whether the task would be refused.
 pub async fn rehearse(host: &mut impl DataHost, task: &DataTask) -> Result<Prepared, Hold> {
-    let records = host.load().await?;
-    let stored = records.clone();
-    let mut step = Step { host, records };
+    let mut step = Step::load(host).await?;
+    let stored = step.records.clone();
     let result = step.rehearse(task).await;
     step.conclude(&stored, task, result).await
 }
 
 /// Shuts clients out, decides what happens to the data, and records that for `before_start`.
 pub async fn protect(host: &mut impl DataHost, task: &DataTask) -> Result<Prepared, Hold> {
-    let records = host.load().await?;
-    let stored = records.clone();
-    let mut step = Step { host, records };
+    let mut step = Step::load(host).await?;
+    let stored = step.records.clone();
     let result = step.protect(task).await;
     step.conclude(&stored, task, result).await
 }
@@ -69,12 +67,12 @@ impl<H: DataHost> Step<'_, H> {
             findings.extend(self.host.unprotected().await);
         }
         if !task.policy.rehearse_only {
-            check_room_for(self.host, &self.records, &facts).await?;
+            self.check_room_for(&facts).await?;
         }
         // This refusal waits for the decision, so that one message asks for all the consent.
         let write_refusal = match self.host.check_write_store().await {
             Ok(()) => None,
-            Err(why) => without_write_store(&self.records, &facts, why).err(),
+            Err(why) => self.without_write_store(&facts, why).err(),
         };
         // A database that was counted before must not escape the checks by losing its routes.
         let was_never_counted = facts.earlier.is_none();
@@ -118,13 +116,13 @@ impl<H: DataHost> Step<'_, H> {
         let fence = self.host.fence();
         let facts = self.observe(task, process, Sampling::Settled).await?;
         let mut findings = match (shut_out, facts.files()) {
-            (Err(why), Files::Live) => without_write_store(&self.records, &facts, why)?,
+            (Err(why), Files::Live) => self.without_write_store(&facts, why)?,
             // A copy is trusted only while an earlier attempt's fence stands, with its write store.
             (Err(_), Files::Copy(_)) | (Ok(()), _) => Vec::new(),
         };
         let (not_exported, facts) = self.export_memory(facts).await?;
         findings.extend(not_exported);
-        check_room_for(self.host, &self.records, &facts).await?;
+        self.check_room_for(&facts).await?;
         let (mut start, facts) = answer(self.host, facts, decide).await?;
         findings.append(&mut start.findings);
         self.record_decision(&facts, start, fence);
@@ -149,11 +147,7 @@ impl<H: DataHost> Step<'_, H> {
         let accepted = task.policy.accepted(&facts.layout.in_other_files);
         restart.accepted.extend(accepted);
         restart.task = task.clone();
-        restart.pending = Some(Pending {
-            start,
-            fence,
-            save: None,
-        });
+        restart.pending = Some(Pending::new(start, fence));
         records.clear_refusal(task, restart.last_binary());
         records.restart = Some(restart);
     }
@@ -232,7 +226,7 @@ impl<H: DataHost> Step<'_, H> {
         // Only the decision of a rollback converts. A conversion is derived from files that still
         // exist, and stays if the stored restart needs it.
         if (task.is_rollback || self.records.has_converted()) && !self.records.is_uncountable {
-            delete_conversions(self.host, &self.records).await;
+            self.delete_conversions().await;
         }
         result
     }

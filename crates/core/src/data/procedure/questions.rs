@@ -84,13 +84,9 @@ async fn convert(
     }
     let (model, copy) = (model.to_owned(), CopyId::converted(number));
     let conversion = Conversion { model, copy };
-    let source = facts
-        .counted()
-        .is_none()
-        .then(|| Trial::new(&facts.files(), &[facts.writer]));
-    let reading = host
-        .convert(&facts.task, &conversion, source.as_ref())
-        .await?;
+    let trial = Trial::new(&facts.files(), &[facts.writer]);
+    let source = facts.counted().is_none().then_some(&trial);
+    let reading = host.convert(&facts.task, &conversion, source).await?;
     let copy = conversion.copy;
     Ok(Converted { copy, reading })
 }

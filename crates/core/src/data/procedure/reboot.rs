@@ -3,7 +3,7 @@
 //! The host does not see that stop coming, so it exports the secrets in advance. `catch_up` imports
 //! them, as it does after a crash.
 
-use super::carry::note_exit;
+use super::step::Step;
 use crate::base::text::format_names;
 use crate::data::carry::{Export, ExportMode};
 use crate::data::facts::Storage;
@@ -46,21 +46,21 @@ pub enum RebootNote {
 /// Exports what the database holds only in memory. Fails if another attempt may succeed. A refusal
 /// becomes a note instead, because the host must remain maintainable.
 pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNote>, Unknown> {
-    let mut records = host.load().await?;
-    let Process::Running(_) = host.process().await? else {
+    let mut step = Step::load(host).await?;
+    let Process::Running(_) = step.host.process().await? else {
         return Ok(Vec::new());
     };
-    let Some(memory) = note_exit(host, &mut records).await? else {
+    let Some(memory) = step.note_exit().await? else {
         return Ok(Vec::new());
     };
-    let (carry, storage) = (&mut records.carry, host.layout().storage);
+    let (carry, storage) = (&mut step.records.carry, step.host.layout().storage);
     let mut notes =
         Vec::from_iter((storage == Storage::Memory).then_some(RebootNote::NoDataDirectory));
     let mode = match carry.is_import_due {
         true => ExportMode::Merge,
         false => ExportMode::Replace,
     };
-    match host.export(mode).await {
+    match step.host.export(mode).await {
         Ok(exported) => {
             carry.export = exported.export;
             carry.is_export_partial = !exported.left.is_empty();
@@ -70,7 +70,7 @@ pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNot
             if let Some(why) = exported.settings_refusal {
                 notes.push(RebootNote::SettingsNotExported(why));
             }
-            records.is_uncountable = false;
+            step.records.is_uncountable = false;
         }
         Err(why) if why.is_interruption() => return Err(why),
         // The database has no vault.
@@ -87,7 +87,7 @@ pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNot
             });
         }
     }
-    host.store(&records).await?;
+    step.store().await?;
     Ok(notes)
 }
 

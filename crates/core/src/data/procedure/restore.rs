@@ -10,7 +10,7 @@
 //!
 //! Step 4 cancels a restore that `DataHost::allows_restore` forbids, so the database keeps its files.
 
-use super::copies::{delete_spare, retain_replaced};
+use super::copies::delete_spare;
 use super::start::Purpose;
 use super::step::Step;
 use crate::data::copy::{CopyId, CopyInfo};
@@ -53,7 +53,7 @@ impl<H: DataHost> Step<'_, H> {
             }
             // This copy may be all that is left of what the operator agreed to lose.
             if self.may_discard_records(&restart.task, &start) {
-                retain_replaced(&*self.host, &mut self.records, copy);
+                self.retain_replaced(copy);
             }
         }
         if start.restores_backup {

@@ -18,7 +18,7 @@
 //! On a full disk, `delete_spare` first deletes the spare copies that this restart does not need.
 //! If the copy still fails, so does the start, except in the two cases of `is_optional`.
 
-use super::copies::{delete_spare, retain_replaced, whole_copy_of};
+use super::copies::{delete_spare, whole_copy_of};
 use super::start::Purpose;
 use super::step::Step;
 use crate::base::digest::Digest;
@@ -52,13 +52,9 @@ impl<H: DataHost> Step<'_, H> {
             None => self.allocate_id(start, backup_id).await?,
         };
         // The ID is stored first, so that a repeat after a crash makes no second copy.
-        self.records.restart = Some(Restart {
-            pending: Some(Pending {
-                save: Some(id.clone()),
-                ..pending.clone()
-            }),
-            ..restart.clone()
-        });
+        let stored = self.records.restart.insert(restart.clone());
+        let stored = stored.pending.insert(pending.clone());
+        stored.save = Some(id.clone());
         self.store().await?;
         let kind = kind_of(restart, start, backup_id == Some(&id));
         // Read before the copy, so that a fence that is raised later does not vouch for it.
@@ -104,7 +100,7 @@ impl<H: DataHost> Step<'_, H> {
             // An earlier plan's copy is still there, so its binary has not run since. The files are
             // another release's, and must not take the place of that copy.
             Some(_) => {
-                retain_replaced(&*self.host, &mut self.records, id.clone());
+                self.retain_replaced(id.clone());
                 self.store().await?;
                 CopyKind::Replaced
             }

@@ -19,8 +19,6 @@
 //! With data checks, a restore therefore discards only the writes that its decision has seen or that
 //! the operator has given up. Nothing is restored while the database runs.
 
-use super::carry::note_exit;
-use super::other_files::has_saved_unseen_models;
 use super::questions::answer;
 use super::step::Step;
 use crate::base::digest::Digest;
@@ -60,7 +58,7 @@ struct AfterStop {
     /// Data checks apply to this node. See `Records::is_checked`.
     is_checked: bool,
     fence: Option<Fence>,
-    /// See `has_saved_unseen_models`.
+    /// See `Step::has_unseen_records`.
     has_unseen_records: bool,
 }
 
@@ -108,7 +106,7 @@ pub async fn before_start(
             return Ok(());
         }
         // This comes first, because a restore replaces the files that show what the process held.
-        note_exit(step.host, &mut step.records).await?;
+        step.note_exit().await?;
         step.finish_restores().await?;
         step.prepare_files(binary, process, purpose).await?;
         // Without data checks there is nothing to verify, so the restart ends here.
@@ -140,8 +138,7 @@ impl<H: DataHost> Step<'_, H> {
         let now = AfterStop {
             is_checked: self.records.is_checked(),
             fence: self.host.fence(),
-            has_unseen_records: earlier.is_some()
-                && has_saved_unseen_models(self.host, &restart).await?,
+            has_unseen_records: earlier.is_some() && self.has_unseen_records(&restart).await?,
         };
         let pending = match Case::of(&restart, binary, &now) {
             Case::Unprotected => return Ok(()),

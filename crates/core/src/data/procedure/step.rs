@@ -1,4 +1,4 @@
-//! What the steps before a start share: the host, the records, and the gathering of the facts.
+//! What the steps share: the host, the records, and the gathering of the facts.
 
 use crate::base::digest::Digest;
 use crate::data::facts::{Answers, Facts, Live, Stage, Storage};
@@ -8,14 +8,19 @@ use crate::data::situation::Situation;
 use crate::data::task::DataTask;
 use crate::data::unknown::Unknown;
 
-/// One run of `rehearse`, `protect` or `before_start`.
+/// One run of a step, such as `protect` or `verify`.
 pub(super) struct Step<'a, H> {
     pub host: &'a mut H,
     /// A change is durable only after `store`.
     pub records: Records,
 }
 
-impl<H: DataHost> Step<'_, H> {
+impl<'a, H: DataHost> Step<'a, H> {
+    pub async fn load(host: &'a mut H) -> Result<Self, Unknown> {
+        let records = host.load().await?;
+        Ok(Self { host, records })
+    }
+
     pub async fn store(&mut self) -> Result<(), Unknown> {
         self.host.store(&self.records).await
     }
@@ -85,12 +90,10 @@ impl<H: DataHost> Step<'_, H> {
 
     /// Returns what the last rehearsal showed, as far as it concerned these binaries.
     fn drained_stage(&self, target: Digest, writer: Digest) -> Stage {
-        let rehearsed = self.records.rehearsed.clone();
-        let rehearsed = rehearsed.filter(|(binary, _)| *binary == target);
         let readable = self.records.readable.clone();
         let readable = readable.filter(|(binaries, _)| *binaries == [target, writer]);
         Stage::Drained {
-            survivors: rehearsed.map(|(_, survivors)| survivors),
+            survivors: self.records.survivors(target).cloned(),
             readable: readable.map(|(_, reading)| Box::new(reading)),
         }
     }
