@@ -98,20 +98,64 @@ fn rollback_restores_the_copy_wherever_the_daemon_is_killed() {
     }
 }
 
+/// The daemon is killed after it has recorded a rollback's restore. Returns the rollback and its copy.
+fn interrupt_restore(host: &mut ModelHost<'_>) -> (DataTask, CopyId) {
+    let (old, copy) = (running(host), "whole".parse().unwrap());
+    let purpose = Purpose::BackedUpUpdate(&copy, old);
+    switch(host, Checks::Counted, &update_to("new"), purpose);
+    serve(host, Checks::Counted);
+    let rollback = requested_rollback(old);
+    host.protect(&rollback).unwrap();
+    let restart = host.host.data.records.restart.as_mut().unwrap();
+    restart.restores = restart.pending.take().unwrap().start.restores;
+    restart.unfinished.clone_from(&restart.restores);
+    (restart.started, restart.restores_backup) = (Some(old), true);
+    (rollback, copy)
+}
+
+#[test]
+fn half_restored_node_needs_a_rollback_or_the_deletion_of_its_copy() {
+    for is_countable in [true, false] {
+        let config = DataConfig {
+            is_countable,
+            ..DataConfig::default()
+        };
+        with_host(config, |host| {
+            let (rollback, copy) = interrupt_restore(host);
+            let old = rollback.target;
+            host.host.model.running.as_mut().unwrap().digest = old;
+            let plain_restart = DataTask {
+                is_rollback: false,
+                ..rollback.clone()
+            };
+            // A rollback that is withdrawn before the stop repairs nothing.
+            host.protect(&rollback).unwrap();
+            for task in [&plain_restart, &update_to("good")] {
+                complete(procedure::rehearse(host, task)).unwrap_err();
+                let refusal = complete(procedure::protect(host, task)).unwrap_err();
+                assert!(refusal.to_string().contains("delete-copy NODE whole"));
+            }
+            // Nor does a start after a crash.
+            let process = host.host.model.running.take();
+            complete(procedure::before_start(host, old, Purpose::Other)).unwrap();
+            host.host.model.running = process;
+            assert!(matches!(verify(host), Err(Hold::NotVerified(_))));
+
+            let refused = host.host.clone();
+            run(host, &rollback);
+
+            *host.host = refused;
+            assert!(!host.host.data.records.needs(&copy));
+            host.host.data.copies.remove(&copy).unwrap();
+            run(host, &plain_restart);
+        });
+    }
+}
+
 #[test]
 fn copy_survives_a_manual_start_during_its_restore() {
     with_host(DataConfig::default(), |host| {
-        let (old, copy) = (running(host), "whole".parse().unwrap());
-        let purpose = Purpose::BackedUpUpdate(&copy, old);
-        switch(host, Checks::Counted, &update_to("new"), purpose);
-        serve(host, Checks::Counted);
-        let rollback = requested_rollback(old);
-        host.protect(&rollback).unwrap();
-        // The daemon was killed after it had recorded the restore, and the database runs again.
-        let restart = host.host.data.records.restart.as_mut().unwrap();
-        restart.restores = restart.pending.take().unwrap().start.restores;
-        restart.unfinished.clone_from(&restart.restores);
-        (restart.started, restart.restores_backup) = (Some(old), true);
+        let (rollback, copy) = interrupt_restore(host);
         // The second attempt no longer finds an unfinished restore.
         for _ in 0..2 {
             assert!(matches!(verify(host), Err(Hold::NotVerified(_))));

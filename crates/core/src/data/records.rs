@@ -270,6 +270,10 @@ impl Records {
         phase.is_some_and(|phase| phase != Phase::NotStarted)
     }
 
+    pub(super) fn is_half_restored(&self) -> bool {
+        self.restart.as_ref().map(Restart::phase) == Some(Phase::HalfRestored)
+    }
+
     /// Whether the database can count its data, and a plan with data checks has included it.
     pub const fn is_checked(&self) -> bool {
         !self.is_uncountable && self.writer.is_some()

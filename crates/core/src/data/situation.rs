@@ -53,7 +53,8 @@ impl Situation {
         };
         let started = match restart.phase() {
             // The restore of a `--back-up-data` copy gives a verified binary its own files back.
-            // A repeated rollback restores all of it, and `verify` rejects a half-restored node.
+            // Half-restored files reach a decision only if it replaces all of them, or if their copy
+            // is gone and they are all that is left: see `Step::require_repair`.
             Phase::NotStarted | Phase::HalfRestored | Phase::Replaced => return Self::Verified,
             Phase::Unverified { binary } => binary,
         };

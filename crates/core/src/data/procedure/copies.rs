@@ -5,7 +5,7 @@ use crate::base::digest::Digest;
 use crate::data::copy::{CopyId, CopyInfo, CopyKind, newest};
 use crate::data::expiry::{self, REPLACED_KEPT_MS, Reachable};
 use crate::data::host::{DataHost, Process};
-use crate::data::records::{Phase, Records, Restart};
+use crate::data::records::Records;
 use crate::data::unknown::Unknown;
 
 /// Fails unless this many copies fit, if necessary in place of the spare ones.
@@ -42,8 +42,7 @@ pub async fn retire_whole_copies(host: &mut impl DataHost, good: Digest) -> Resu
     };
     for copy in expiry::unusable(&copies, reachable, &expiry::Retained::new()) {
         let records = host.load().await?;
-        let phase = records.restart.as_ref().map(Restart::phase);
-        let is_needed = records.needs(&copy) || phase == Some(Phase::HalfRestored);
+        let is_needed = records.needs(&copy) || records.is_half_restored();
         if !is_needed && host.process().await? == Process::Running(good) {
             host.delete(&copy).await?;
         }

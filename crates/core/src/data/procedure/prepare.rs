@@ -54,7 +54,7 @@ impl<H: DataHost> Step<'_, H> {
         self.records.rehearsed = None;
         self.records.readable = None;
         self.records.file_history.cleared = None;
-        let process = self.begin().await?;
+        let process = self.begin(task).await?;
         if self.records.is_uncountable {
             return self.rehearse_uncountable(task).await;
         }
@@ -107,7 +107,7 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     async fn protect(&mut self, task: &DataTask) -> Result<Prepared, Hold> {
-        let process = self.begin().await?;
+        let process = self.begin(task).await?;
         if self.records.is_uncountable {
             return self.protect_uncountable(task).await;
         }
@@ -160,7 +160,10 @@ impl<H: DataHost> Step<'_, H> {
     async fn protect_uncountable(&mut self, task: &DataTask) -> Result<Prepared, Hold> {
         let copy = self.uncountable_restore(task).await?;
         // Without counts, an earlier attempt has left nothing to compare with.
-        self.records.restart = None;
+        // `HalfRestored` stays until its repair begins, because this attempt may be withdrawn.
+        if copy.is_none() || !self.records.is_half_restored() {
+            self.records.restart = None;
+        }
         if let Some(copy) = &copy {
             let restart = self.records.plan_whole_restore(task, copy);
             if let Process::Running(binary) = self.host.process().await? {
@@ -196,9 +199,10 @@ impl<H: DataHost> Step<'_, H> {
 
     /// Completes an interrupted restore, and finds out whether the database can count its data.
     /// A restart in progress keeps its answer, so that a broken binary cannot turn the checks off.
-    async fn begin(&mut self) -> Result<Process, Hold> {
+    async fn begin(&mut self, task: &DataTask) -> Result<Process, Hold> {
         let process = self.host.process().await?;
         self.finish_restores().await?;
+        self.require_repair(task).await?;
         if self.records.restart.is_none()
             && let Some(is_countable) = self.host.is_countable().await
         {

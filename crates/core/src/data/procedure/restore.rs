@@ -10,11 +10,11 @@
 //!
 //! Step 4 cancels a restore that `DataHost::allows_restore` forbids, so the database keeps its files.
 
-use super::copies::delete_spare;
+use super::copies::{delete_spare, whole_copy_of};
 use super::start::Purpose;
 use super::step::Step;
 use crate::data::copy::{CopyId, CopyInfo};
-use crate::data::decision::{Restore, Start};
+use crate::data::decision::{Restore, RestoreChoice, Start, choose_restore};
 use crate::data::host::{DataHost, Process};
 use crate::data::reasons::{Finding, Hold};
 use crate::data::records::{Pending, Phase, Restart};
@@ -128,6 +128,31 @@ impl<H: DataHost> Step<'_, H> {
             }
         }
         Ok(())
+    }
+
+    /// Refuses a task that would leave `HalfRestored` without repairing the files. `verify` would
+    /// compare the mixed files with themselves, and then delete the copy that repairs them.
+    ///
+    /// Without that copy no repair is possible, so every task may proceed. The caller runs
+    /// `finish_restores` first, and stores the records after a refusal.
+    pub(super) async fn require_repair(&mut self, task: &DataTask) -> Result<(), Hold> {
+        let restart = self.records.restart.as_mut();
+        let Some(restart) = restart.filter(|it| it.phase() == Phase::HalfRestored) else {
+            return Ok(());
+        };
+        let Some(copy) = whole_copy_of(self.host, restart.last_binary()).await? else {
+            return Ok(());
+        };
+        if let RestoreChoice::WholeCopy(_) = choose_restore(task, &self.host.copies().await?) {
+            return Ok(());
+        }
+        // An operator cannot delete a copy that the restart `needs`. The phase still keeps it from expiring.
+        restart.pending = None;
+        restart.saved.retain(|it| *it != copy);
+        Err(Hold::Failed(Unknown::unavailable(format!(
+            "copy {copy} is only partly restored. Run `aegis-updates rollback` to complete the restore. \
+             To keep the mixed files instead, run `aegis-updates node delete-copy NODE {copy}` and try again"
+        ))))
     }
 
     /// On a full disk, deletes the spare copies and tries once more.

@@ -109,8 +109,9 @@ pub async fn before_start(
         step.note_exit().await?;
         step.finish_restores().await?;
         step.prepare_files(binary, process, purpose).await?;
-        // Without data checks there is nothing to verify, so the restart ends here.
-        if !step.records.is_checked() {
+        // Without data checks there is nothing to verify, so the restart ends here, unless the files
+        // still need their repair.
+        if !step.records.is_checked() && !step.records.is_half_restored() {
             step.records.restart = None;
             step.store().await?;
         }
@@ -175,6 +176,8 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     async fn decide_again(&mut self, task: &DataTask, process: Process) -> Result<Start, Hold> {
+        let allowed = self.require_repair(task).await;
+        self.record_refusal(task, allowed).await?;
         let facts = self.observe(task, process, Sampling::Once).await?;
         let decided = answer(self.host, facts, decide).await;
         let (mut start, _) = self.record_refusal(task, decided).await?;
