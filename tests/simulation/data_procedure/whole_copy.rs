@@ -169,6 +169,45 @@ fn copy_survives_a_manual_start_during_its_restore() {
 }
 
 #[test]
+fn cancelled_restore_is_neither_expected_nor_reported() {
+    with_host(DataConfig::default(), |host| {
+        let task = restore_after_update(host, "keys");
+        host.host.data.has_own_log = true;
+        restart(host, &task);
+        assert_eq!(
+            host.host.data.records.restart.as_ref().unwrap().restores,
+            []
+        );
+        let findings = verify(host).unwrap();
+        assert!(
+            !findings
+                .iter()
+                .any(|it| matches!(it, Finding::Restored { .. }))
+        );
+    });
+}
+
+#[test]
+fn cancelled_restore_keeps_its_copy_and_lets_the_node_serve() {
+    with_host(DataConfig::default(), |host| {
+        let (rollback, copy) = interrupt_restore(host);
+        host.host.data.has_own_log = true;
+        let mut process = host.host.model.running.take().unwrap();
+        process.digest = rollback.target;
+        complete(procedure::before_start(
+            host,
+            rollback.target,
+            Purpose::Rollback,
+        ))
+        .unwrap();
+        assert!(host.host.data.copies.contains_key(&copy));
+        host.host.model.running = Some(process);
+        crash(host);
+        verify(host).unwrap();
+    });
+}
+
+#[test]
 fn second_rollback_in_one_plan_also_saves_the_replaced_files() {
     with_host(DataConfig::default(), |host| {
         for key in [98, 99] {

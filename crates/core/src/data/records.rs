@@ -240,6 +240,18 @@ impl Restart {
         self.unfinished.clear();
     }
 
+    /// Forgets the restores from `copy`, which the database does not allow. The phase becomes
+    /// `Unverified`, and `verify` neither reports them nor expects the copy's records.
+    pub(super) fn cancel_restores_from(&mut self, copy: &CopyId) {
+        self.restores.retain(|it| it.copy != *copy);
+        self.restores_backup = false;
+        self.findings.retain(|finding| match finding {
+            Finding::Restored { from, .. } => from != copy,
+            Finding::Converted { .. } => !copy.is_converted(),
+            _ => true,
+        });
+    }
+
     /// Enters `Unverified` or `HalfRestored`: the task's target may start once the restores have completed.
     pub(super) fn record_start(&mut self, start: Start, fence: Option<Fence>) {
         self.unfinished.clone_from(&start.restores);

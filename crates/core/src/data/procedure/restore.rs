@@ -101,7 +101,8 @@ impl<H: DataHost> Step<'_, H> {
     ///
     /// | The database | The restores | Phase with a `--back-up-data` copy | Otherwise |
     /// |---|---|---|---|
-    /// | Is stopped | Are run | `Replaced` | `Unverified` |
+    /// | Is stopped, and `allows_restore` is true | Are run | `Replaced` | `Unverified` |
+    /// | Is stopped, and `allows_restore` is false | Are cancelled: see `undo_of` | `Unverified`, so step 5 keeps the copy | `Unverified` |
     /// | Runs, because an operator has lifted the start lock | Are abandoned | `HalfRestored` | `Unverified` |
     pub(super) async fn finish_restores(&mut self) -> Result<(), Unknown> {
         let is_due = |it: &Restart| !it.unfinished.is_empty() || it.restores_backup;
@@ -112,7 +113,10 @@ impl<H: DataHost> Step<'_, H> {
             for restore in std::mem::take(&mut restart.unfinished) {
                 if self.host.allows_restore(&restore.copy) {
                     self.replace_files(&restore).await?;
-                } else if let Some(undo) = undo_of(&restore, &self.host.copies().await?) {
+                    continue;
+                }
+                restart.cancel_restores_from(&restore.copy);
+                if let Some(undo) = undo_of(&restore, &self.host.copies().await?) {
                     self.replace_files(&undo).await?;
                 }
             }

@@ -62,6 +62,8 @@ pub struct Data {
     pub operations_left: Option<u64>,
     /// A verification has found data missing, at any time in the run.
     pub has_failed_verification: bool,
+    /// The database has its own replication log, and so allows no restore.
+    pub has_own_log: bool,
     pub step: StepFacts,
     pub promises: Promises,
     pub settings: HostSettings,
@@ -496,6 +498,10 @@ impl DataHost for ModelHost<'_> {
         }
         self.operate()?;
         Ok(describe(self.config, &self.scratch_copy(files)?, None))
+    }
+
+    fn allows_restore(&self, _copy: &CopyId) -> bool {
+        !self.host.data.has_own_log
     }
 
     async fn restore(
