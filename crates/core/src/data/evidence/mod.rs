@@ -47,7 +47,10 @@ pub(super) struct Evidence<'a> {
 impl Evidence<'_> {
     /// Returns what the target read of the models that need no second trial after the drain.
     pub fn proven_readable(&self) -> Option<Reading> {
-        let target = self.target.ok().filter(|_| !self.shortfall.awaits_drain)?;
+        let target = self
+            .target
+            .ok()
+            .filter(|_| !self.shortfall.is_inconclusive)?;
         let unproven = &models_of(&self.shortfall.unreadable) | &self.shortfall.torn;
         Some(target.only(|model| !unproven.contains(model)))
     }

@@ -9,7 +9,7 @@
 //! | Case | Condition | Losses |
 //! |---|---|---|
 //! | `CountsAgree` | The target reads all that the live database counts, and no values are compared | None |
-//! | `WriterReads` | The binary that wrote the files starts on them | What it reads and the target does not |
+//! | `WriterReads` | The binary that wrote the files starts on them | What it reads and the target does not. Inconclusive if the target then fails to start |
 //! | `NoOtherReader` | There is no live count | The damage that the target itself finds |
 //! | `AwaitsDrain` | A rollback is being rehearsed | None until the decision after the drain |
 //! | `OnlyLiveCount` | Otherwise | The lower counts that a recount confirms |
@@ -34,8 +34,8 @@ pub struct Shortfall {
     pub unsaved: Vec<Loss>,
     /// The models whose files changed while they were copied for a trial.
     pub torn: BTreeSet<String>,
-    /// The comparison was postponed, so an empty `unreadable` proves nothing.
-    pub awaits_drain: bool,
+    /// The comparison was postponed or lacks the target's reading, so an empty `unreadable` proves nothing.
+    pub is_inconclusive: bool,
 }
 
 /// What the target's reading is compared with.
@@ -108,7 +108,7 @@ pub fn find(facts: &Facts, target: &Reading, torn: &BTreeSet<String>) -> Result<
         unreadable: merge(merge(already_lost, unread_records), unread_files),
         unsaved,
         torn,
-        awaits_drain: case == Case::AwaitsDrain,
+        is_inconclusive: matches!(case, Case::AwaitsDrain | Case::WriterReads(_, None)),
     })
 }
 
@@ -320,6 +320,15 @@ mod tests {
             let losses = find(&facts, two, &BTreeSet::new()).unwrap().unreadable;
             let records: u64 = losses.iter().filter_map(Loss::records).sum();
             assert_eq!(records, lost, "{case:?}");
+        }
+    }
+
+    #[test]
+    fn target_that_fails_after_the_writer_is_inconclusive() {
+        let keys = &reading("keys=5");
+        for (steps, expected) in [(vec![keys], true), (vec![keys, keys], false)] {
+            let shortfall = find(&rehearsal(None, &steps), keys, &BTreeSet::new()).unwrap();
+            assert_eq!(shortfall.is_inconclusive, expected);
         }
     }
 
