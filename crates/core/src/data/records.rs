@@ -2,12 +2,29 @@
 //!
 //! A `Restart` exists until the node's data is verified again. `Restart::phase` names its progress:
 //!
-//! | `Phase` | The live files | Ends with |
+//! | `Phase` | The live files | `verify` |
 //! |---|---|---|
-//! | `NotStarted` | Are as the verified binary left them | A start, or `verify` if it never stopped |
-//! | `Unverified` | May have been damaged by the started binary | A successful `verify` |
-//! | `HalfRestored` | May be partly those of a `--back-up-data` copy | The end of that restore, or a repeated rollback if it was abandoned. `verify` fails |
-//! | `Replaced` | Were replaced by a `--back-up-data` copy | `verify`, which compares nothing |
+//! | `NotStarted` | Are as the verified binary left them | Compares them only if another binary runs |
+//! | `Unverified` | May have been damaged by the started binary | Compares them |
+//! | `HalfRestored` | May be partly those of a `--back-up-data` copy | Fails |
+//! | `Replaced` | Were replaced by a `--back-up-data` copy | Compares nothing |
+//!
+//! The steps in `procedure` make these transitions. "None" means that there is no `Restart`.
+//!
+//! | From | To | By |
+//! |---|---|---|
+//! | None or `NotStarted` | `NotStarted` | `protect`, or `before_start` if no `protect` preceded it |
+//! | Any | `HalfRestored` | `record_start` with a `--back-up-data` copy |
+//! | Any (*) | `Unverified` | Any other `record_start` |
+//! | `NotStarted` | `Unverified` | `record_same_binary_start`, or `verify` if another binary runs and lacks data |
+//! | `HalfRestored` | `Replaced` | `finish_restores`, once the files are in place |
+//! | `HalfRestored` | `HalfRestored` | `abandon_restores`. A repeated rollback must then repair the files |
+//! | `HalfRestored` | `Unverified` | `cancel_restores_from` |
+//! | Any but `HalfRestored` | None | A successful `verify`, or `before_start` without data checks |
+//! | Any (*) | None, or `NotStarted` if it plans a restore | `protect`, for a database that cannot count its data |
+//! | Any | None | `procedure::abandon`, before a database backup replaces all data |
+//!
+//! (*) From `HalfRestored` only if the copy is gone: see `Step::require_repair`.
 //!
 //! Each attempt moves its restores from `pending` (decided) to `unfinished` (begun), and clears that
 //! once the files are in place. After a crash at any point, `delays_start_of` keeps a binary off
@@ -79,7 +96,8 @@ pub struct Restart {
     /// The policy of the attempt that made that start.
     #[serde(default, skip_serializing_if = "DataPolicy::is_default")]
     pub start_policy: DataPolicy,
-    /// The restores so far. They override what the origin held.
+    /// The restores so far. They override what the origin held. If `restores_backup` is set, an empty
+    /// list means that the restore was abandoned: see `is_backup_abandoned`.
     pub restores: Vec<Restore>,
     /// The restores that have begun and not completed. No binary may start until they have.
     pub unfinished: Vec<Restore>,
@@ -178,10 +196,14 @@ impl Restart {
             None => Phase::NotStarted,
             Some(binary) if !self.restores_backup => Phase::Unverified { binary },
             Some(_) if !self.unfinished.is_empty() => Phase::HalfRestored,
-            // This is how `abandon_restores` stores the phase.
-            Some(_) if self.restores.is_empty() => Phase::HalfRestored,
+            Some(_) if self.is_backup_abandoned() => Phase::HalfRestored,
             Some(_) => Phase::Replaced,
         }
+    }
+
+    /// Whether `abandon_restores` gave up the restore of a `--back-up-data` copy.
+    const fn is_backup_abandoned(&self) -> bool {
+        self.restores_backup && self.restores.is_empty()
     }
 
     /// Returns the binary that last ran on the live files.
@@ -191,6 +213,9 @@ impl Restart {
 
     /// Whether `task` is a rollback that never took effect, so that `running` is still the unverified
     /// update. That update gets neither the leniency of a rollback nor its `--accept-loss`.
+    ///
+    /// For example, an update from A to B starts B. `protect` records a rollback to A as `task`, and that
+    /// plan is cancelled before the stop. B still runs, and is verified under `start_policy`.
     pub(super) fn is_rollback_withdrawn(&self, running: Digest) -> bool {
         // A restore of everything shows no rollback, because the retry of an update also makes one.
         let has_restored_models = self.restores.iter().any(|it| it.models.is_some());
@@ -253,6 +278,7 @@ impl Restart {
     }
 
     /// Enters `Unverified` or `HalfRestored`: the task's target may start once the restores have completed.
+    /// It accepts every phase, because a retry or a rollback continues the same restart.
     pub(super) fn record_start(&mut self, start: Start, fence: Option<Fence>) {
         self.unfinished.clone_from(&start.restores);
         // A restore of everything undoes the earlier restores.
@@ -367,6 +393,34 @@ impl Records {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rollback_is_withdrawn_while_the_update_runs_on_its_own_files() {
+        let [a, b, c] = ["a", "b", "c"].map(|name| Digest::of(name.as_bytes()));
+        let copy = CopyId::numbered(1);
+        let keys = Restore::of_models(&copy, ["keys".to_owned()].into(), None);
+        // The origin is A, and the update has started B.
+        for (case, is_rollback, target, running, restores, expected) in [
+            ("B still runs", true, a, b, vec![], true),
+            (
+                "B was retried",
+                true,
+                a,
+                b,
+                vec![Restore::everything(&copy)],
+                true,
+            ),
+            ("a model was restored", true, a, b, vec![keys], false),
+            ("the target runs", true, c, c, vec![], false),
+            ("the origin runs", true, c, a, vec![], false),
+            ("no rollback", false, c, b, vec![], false),
+        ] {
+            let mut restart = Restart::new(Origin::uncounted(a), DataTask::recovery(target));
+            restart.task.is_rollback = is_rollback;
+            restart.restores = restores;
+            assert_eq!(restart.is_rollback_withdrawn(running), expected, "{case}");
+        }
+    }
 
     #[test]
     fn start_sets_the_phase_and_waits_for_its_restores() {

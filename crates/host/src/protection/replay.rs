@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aegis_updates_core::data::host::DataHost;
 use aegis_updates_core::data::procedure;
-use aegis_updates_core::data::replication::{Note, pauses_plan};
+use aegis_updates_core::data::replication::Note;
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::DataOutcome;
 use tokio::time::{Instant, sleep};
@@ -98,10 +98,7 @@ impl Session<'_> {
             self.persist().await?;
         }
         standby.note(gaps);
-        let lost: Vec<_> = standby
-            .unreported
-            .extract_if(.., |loss| pauses_plan(loss))
-            .collect();
+        let lost = standby.take_pausing_losses();
         Ok(DataOutcome {
             notes: std::mem::take(&mut standby.notes),
             pause: !lost.is_empty(),

@@ -144,6 +144,11 @@ fn confirmed_by_recount(
 /// The target's count shows that, unless the binary that lost the records has regained its count too.
 /// Clients may then have written new records in their place. If that binary cannot be counted, the
 /// target's count is the only evidence.
+///
+/// `Exposed::suspect` is not used. It names what an attempt before the last one lacked, which may have
+/// returned since, so it proves no loss. After the start, `procedure::comparison` lets no client explain
+/// a lower count in those models. `conversion` must reject them, because a converted model is
+/// compared with its export and no longer with the origin.
 fn lost_by_unverified_binary(
     facts: &Facts,
     target: &Reading,

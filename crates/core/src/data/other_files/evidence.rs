@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::listing::has_log_name;
+use super::listing::has_wal_name;
 use super::rule::{Risk, Rollback, collapsed, filled_entries};
 use super::{OtherFiles, PATH_PREFIX, entry_of};
 use crate::base::digest::Digest;
@@ -203,7 +203,7 @@ fn gather<'a>(facts: &'a Facts, start: &Start) -> Result<Option<Rollback<'a>>, S
         target_reads_less: false,
     };
     let is_cleared =
-        |path: &&str| start.cleared_entries.contains(entry_of(path)) && !has_log_name(path);
+        |path: &&str| start.cleared_entries.contains(entry_of(path)) && !has_wal_name(path);
     if rollback.suspects().iter().all(is_cleared) {
         return Ok(None);
     }

@@ -69,7 +69,7 @@ pub fn is_text_log(path: &str) -> bool {
 }
 
 /// Whether the path looks like a write-ahead log.
-pub fn has_log_name(path: &str) -> bool {
+pub fn has_wal_name(path: &str) -> bool {
     let extension = path.rsplit('.').next();
     path.split('/')
         .chain(extension)

@@ -7,8 +7,16 @@
 //! stops one of them on a scratch copy. An entry is a file or directory at the top of the data
 //! directory, and a binary that opens `wal/1` uses the whole entry `wal`.
 //!
+//! A log is a write-ahead log, whose records a start applies to the models. Three tests are distinct:
+//!
+//! | Test | The file |
+//! |---|---|
+//! | `has_wal_name` | Is named like a log, such as `wal/1` or `data.aof` |
+//! | `Comparison::is_log` | Is treated as a log: a restart empties it, or it `has_wal_name` and may be the database's |
+//! | `is_text_log` | Is named like diagnostic output, such as `server.log`. Emptying it is no loss |
+//!
 //! `suspects` selects the files that have changed since the copy. The first row that applies to such
-//! a file is its `Case`. `Comparison::is_log` and `Comparison::is_ignored` define the two terms.
+//! a file is its `Case`. "Log" means `is_log`, and "ignores" means `Comparison::is_ignored`.
 //!
 //! | Case | The file | Risk |
 //! |---|---|---|
@@ -16,16 +24,26 @@
 //! | `IgnoredModel` | Has client writes, the target ignores it, and the writer's trial shows that it is no log | `Hidden` |
 //! | `IgnoredPossibleLog` | Has client writes, and the target ignores it | `Unreadable` |
 //! | `UnappliedLog` | Is a log with client writes, and the target reads fewer records | `Unreadable` |
-//! | `Destroyed` | Is emptied or deleted in the target's trial | `Unreadable` |
+//! | `Destroyed` | Is emptied or deleted in the target's trial, and neither `has_wal_name` nor `is_text_log` | `Unreadable` |
 //! | `LogOfRestoredModels` | Is a log with client writes or with content in the copy, and models are restored | `Mismatched` |
 //! | `Safe` | Is none of these | None |
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::listing::{emptied, family, filled, gained, has_log_name, is_text_log, used_entries};
+use super::listing::{emptied, family, filled, gained, has_wal_name, is_text_log, used_entries};
 use super::{OtherFiles, entry_of};
 
 /// What is known about the files before a rollback or a restore.
+///
+/// `evidence::add_trials` fills it in one of two modes:
+///
+/// | The database | `now` | Trials |
+/// |---|---|---|
+/// | Is running | Equals `after_writer`: the writer's stop in a trial stands in for the real one | The target runs after the writer |
+/// | Is stopped | The files that the target will start on | Each binary runs alone on `now` |
+///
+/// While it runs, a log is therefore known only by its name, and `target_reads_less` is false.
+/// `Step::check_after_stop` applies the rule again in the second mode.
 pub struct Rollback<'a> {
     /// The files after the current binary has exited.
     pub now: &'a OtherFiles,
@@ -87,10 +105,11 @@ impl Usage {
 }
 
 /// Returns the files that have content in `before`, and that are gone or have collapsed in `after`.
+/// A file is exempt if it `has_wal_name` or `is_text_log`.
 pub fn collapsed(before: &OtherFiles, after: &OtherFiles) -> Vec<String> {
     // A release may apply a log and then empty it. The models' counts show whether it did.
     let mut paths = emptied(before, after);
-    paths.retain(|path| !has_log_name(path) && !is_text_log(path));
+    paths.retain(|path| !has_wal_name(path) && !is_text_log(path));
     paths.into_iter().map(str::to_owned).collect()
 }
 
@@ -110,7 +129,7 @@ impl Rollback<'_> {
         if self.restores_models {
             // The copy's models are incomplete without its log.
             let saved = gained(self.copy, &[self.now]);
-            paths.extend(saved.into_iter().filter(|path| has_log_name(path)));
+            paths.extend(saved.into_iter().filter(|path| has_wal_name(path)));
         }
         paths
     }
@@ -181,7 +200,7 @@ struct Comparison<'a> {
     written_by_clients: BTreeSet<&'a str>,
     /// The files that a start and a clean stop empty, as they do a log. `None` without a trial.
     consumed: Option<BTreeSet<&'a str>>,
-    /// The files that the target empties and the writer does not. `None` without a trial.
+    /// The files that have `collapsed` under the target and not the writer. `None` without a trial.
     destroyed: Option<BTreeSet<String>>,
     /// The files of the copy that no longer exist, by `family`.
     vanished: BTreeMap<String, Vec<String>>,
@@ -207,7 +226,9 @@ impl<'a> Comparison<'a> {
             rollback,
             written_by_clients: gained(now, &rollback.baselines),
             // The writer knows its own log best. If it has no trial, a file that the target empties
-            // may be a log too. That cannot hide a loss, because it also counts as `destroyed`.
+            // may be a log too. It also counts as `destroyed`, unless `collapsed` exempts its name.
+            // Only counts show whether the target applied a file that `has_wal_name`: `UnappliedLog`
+            // compares them if both binaries have a trial, and `procedure::verify` does after the start.
             consumed: after_writer.or(after_target).map(|it| emptied(now, it)),
             destroyed: after_target.map(|it| BTreeSet::from_iter(collapsed(kept_by_writer, it))),
             vanished,
@@ -247,7 +268,7 @@ impl<'a> Comparison<'a> {
         let is_foreign = !self.introduced_entries.contains(entry_of(path))
             && Usage::of(path, self.by_writer.as_ref()) == Usage::Unused
             && Usage::of(path, self.by_target.as_ref()) == Usage::Unused;
-        is_consumed || (has_log_name(path) && !is_foreign)
+        is_consumed || (has_wal_name(path) && !is_foreign)
     }
 
     /// Whether the writer needs the file, and the target is another binary that does not use it.

@@ -12,8 +12,13 @@
 //! | The origin's files, before an update or a restart that restores nothing | The next number | `BeforeUpdate` |
 //! | Otherwise | The next number | `Replaced` |
 //!
-//! A repeat after a crash reuses the stored ID. `ensure_whole_copy` makes a `--back-up-data` copy
-//! that `save` did not.
+//! `ensure_whole_copy` makes a `--back-up-data` copy that `save` did not.
+//!
+//! A repeat after a crash reuses the copy in `Pending::save`, even under another fence. The invariant is
+//! that no binary has run since that ID was stored, so the copy still equals the live files. While the
+//! decision is pending, `Records::delays_start_of` keeps its target under the start lock. A start with
+//! data checks clears `pending`, and `protect` replaces it. An operator who lifts the lock by hand
+//! bypasses this guard.
 //!
 //! On a full disk, `delete_spare` first deletes the spare copies that this restart does not need.
 //! If the copy still fails, so does the start, except in the two cases of `is_optional`.
@@ -89,13 +94,14 @@ impl<H: DataHost> Step<'_, H> {
         Ok(unused.unwrap_or_else(|| CopyId::numbered(self.records.last_copy)))
     }
 
-    /// Makes the `--back-up-data` copy, unless `save` or an earlier attempt has made it.
+    /// Makes the `--back-up-data` copy, unless `save` or an earlier attempt has made it. `owner` is the
+    /// binary whose rollback restores the copy, which need not be the one that ran last.
     pub(super) async fn ensure_whole_copy(
         &mut self,
         id: &CopyId,
-        writer: Digest,
+        owner: Digest,
     ) -> Result<(), Unknown> {
-        let kind = match whole_copy_of(self.host, writer).await? {
+        let kind = match whole_copy_of(self.host, owner).await? {
             Some(existing) if existing == *id => return Ok(()),
             // An earlier plan's copy is still there, so its binary has not run since. The files are
             // another release's, and must not take the place of that copy.
@@ -106,7 +112,7 @@ impl<H: DataHost> Step<'_, H> {
             }
             None => CopyKind::WholeDirectory,
         };
-        self.host.save(id, kind, writer).await
+        self.host.save(id, kind, owner).await
     }
 }
 

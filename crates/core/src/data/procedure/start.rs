@@ -116,8 +116,8 @@ pub async fn before_start(
             step.store().await?;
         }
     }
-    if let Purpose::BackedUpUpdate(id, writer) = purpose {
-        step.ensure_whole_copy(id, writer).await?;
+    if let Purpose::BackedUpUpdate(id, owner) = purpose {
+        step.ensure_whole_copy(id, owner).await?;
     }
     Ok(())
 }
@@ -161,7 +161,8 @@ impl<H: DataHost> Step<'_, H> {
                 Pending { start, ..kept }
             }
             Case::Undecided | Case::UnseenRecords | Case::FenceBroken => {
-                // An interrupted run of this step may already have made its copy.
+                // An interrupted run of this step may already have made its copy. That copy was made
+                // after the stop, so a broken fence does not outdate it: see the invariant in `save`.
                 let save = earlier.and_then(|outdated| outdated.save.clone());
                 // Consent that was given for another binary does not apply.
                 if restart.task.target != binary {

@@ -72,7 +72,7 @@ impl<H: DataHost> Step<'_, H> {
                 "it was started during the restore of its data directory; repeat the rollback";
             return Err(Unknown::unavailable(why).into());
         }
-        // The restart was abandoned before the stop.
+        // The restart was withdrawn before the stop.
         if restart.phase() == Phase::NotStarted && binary == restart.origin.binary {
             self.records.restart = None;
             // The process may have crashed meanwhile. `catch_up` repeats an import that fails.
@@ -110,6 +110,7 @@ impl<H: DataHost> Step<'_, H> {
         }
         if !verdict.missing.is_empty() {
             restart.missing.clone_from(&verdict.missing);
+            // The binary may have started without `before_start`. Its files must not become an origin.
             restart.started = Some(binary);
             self.records.restart = Some(restart);
             self.store().await?;

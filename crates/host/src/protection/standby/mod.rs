@@ -3,11 +3,13 @@
 //!
 //! Three periods nest, from the longest to the shortest:
 //!
-//! | Period | Recorded as | Meaning |
-//! |---|---|---|
-//! | Watch | `Record::coverage` | Outages are noted, with or without a listener |
-//! | Planned restart | `State::restart_coverage` | The settings are fixed, and a replay is still due |
-//! | Hold | `Control::hold`, until `release` | The listener stores writes and may not replay them |
+//! | Period | Recorded as | Meaning | Begun by | Ended by |
+//! |---|---|---|---|---|
+//! | Watch | `Record::coverage` | Outages are noted, with or without a listener | `begin_watch`, from `watch_for_outages` or `start_standby` | `maintain` |
+//! | Planned restart | `State::restart_coverage` | The settings are fixed, and a replay is still due | `hold_listener` | `replay`, after the delivery |
+//! | Hold | `Control::hold`, until `release` | The listener stores writes and may not replay them | `hold_listener` | `replay`, before the delivery |
+//!
+//! `watch_for_outages`, `hold_listener` and `replay` are in the sibling module `replay`.
 //!
 //! Each pass over a watched node (`maintain`) tells the listener whether the plan wants it. It then
 //! takes the first row that applies. `is_idle` means that there is no hold and no write to deliver.
@@ -219,7 +221,11 @@ impl Standby<'_> {
         control.is_finished() && !is_held()
     }
 
-    /// Applies the table at the top of this file.
+    /// Applies the second table at the top of this file.
+    ///
+    /// An unknown plan counts as none. It means that the cluster state lacks this node, which is permanent
+    /// after its removal, so waiting could keep the listener forever. Ending the watch only stops the
+    /// samples: it requires that every stored write is delivered, and it keeps the unreported losses.
     async fn maintain(&mut self, plan: Option<ActivePlan>) -> Result<(), Unknown> {
         let Some(coverage) = self.coverage.clone() else {
             return Ok(());
