@@ -79,11 +79,10 @@ fn is_proven_equal(
     };
     // Equal hashes cover only what the writer reads, so another reader must confirm its counts.
     let reads_whole_copy = writer_on_copy.items(model) == target_on_copy.items(model);
-    let agrees_with_live =
-        live.is_none_or(|live| live.items(model) == writer_on_files.items(model));
+    let matches_live = live.is_none_or(|live| live.items(model) == writer_on_files.items(model));
     // A writer that drops a model at each start reads the same nothing from both.
     let may_drop_model = !writer_on_copy.has_records(model) && live.is_none();
-    let reads_all = reads_whole_copy && agrees_with_live && !may_drop_model;
+    let reads_all = reads_whole_copy && matches_live && !may_drop_model;
     // A file that yields nothing may still hold what clients wrote.
     let has_unread_file = models_of(&writer_on_copy.unread_by(writer_on_files)).contains(model);
     reads_all && !has_unread_file && writer_on_copy.has_same_records(model, writer_on_files)
