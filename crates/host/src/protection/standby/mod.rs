@@ -170,11 +170,15 @@ impl Standby<'_> {
             },
             None => {
                 match dismiss(&control, START_TIMEOUT).await? {
-                    // Without a watch, a report is one that an earlier release has read and left behind.
+                    // Without a watch, a report is one that was read and left behind.
                     Dismissal::Exited => self.clear_report()?,
                     // The listener's record was lost, and its settings with it. The new watch adopts it,
                     // so that its writes are delivered and its report is collected.
-                    Dismissal::Replaying => {}
+                    Dismissal::Replaying => {
+                        // No planned restart is in progress, so no `replay` is due to end a hold.
+                        control.release()?;
+                        self.has_listener_run = true;
+                    }
                 }
                 self.new_coverage(None, settings).await
             }
