@@ -229,6 +229,16 @@ fn update_after_an_unverified_rollback_is_compared() {
 }
 
 #[test]
+fn running_database_is_not_copied() {
+    with_host(without_fence(), |host| {
+        let (old, copy) = (running(host), "whole".parse().unwrap());
+        let purpose = Purpose::BackedUpUpdate(&copy, old);
+        complete(procedure::before_start(host, old, purpose)).unwrap();
+        assert_eq!(host.host.copied_binaries().count(), 0);
+    });
+}
+
+#[test]
 fn rollback_whose_copy_was_deleted_does_not_start() {
     with_host(without_fence(), |host| {
         let (old, copy) = (running(host), "whole".parse().unwrap());

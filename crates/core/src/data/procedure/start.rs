@@ -81,6 +81,12 @@ impl Case {
 
 /// Prepares the files for a start of `binary`. The start must not happen if this fails.
 ///
+/// | Part, in order | Runs if |
+/// |---|---|
+/// | Begin a restart that restores the `--back-up-data` copy | A rollback has that copy, but no restart and no data checks |
+/// | Apply the module's table | There is a restart, or the binary changes under data checks |
+/// | Make the `--back-up-data` copy | The purpose is `BackedUpUpdate` |
+///
 /// The caller must have seen that the database is stopped. If a process is found nevertheless, it is
 /// too late to prepare its files: this returns `Ok` without a restore or a `--back-up-data` copy.
 pub async fn before_start(
@@ -99,12 +105,16 @@ pub async fn before_start(
     }
     // A host can also change the binary without `protect`, when it recovers without a plan.
     let changes_binary = records.is_checked() && records.writer != Some(binary);
+    let applies_table = records.restart.is_some() || changes_binary;
+    if !applies_table && !matches!(purpose, Purpose::BackedUpUpdate(..)) {
+        return Ok(());
+    }
+    let process = host.process().await?;
+    if matches!(process, Process::Running(_)) {
+        return Ok(());
+    }
     let mut step = Step { host, records };
-    if step.records.restart.is_some() || changes_binary {
-        let process = step.host.process().await?;
-        if matches!(process, Process::Running(_)) {
-            return Ok(());
-        }
+    if applies_table {
         // This comes first, because a restore replaces the files that show what the process held.
         step.note_exit().await?;
         step.finish_restores().await?;
@@ -189,7 +199,7 @@ impl<H: DataHost> Step<'_, H> {
         Ok(start)
     }
 
-    /// Stores why a rollback was refused, for `status`.
+    /// Stores why a rollback was refused, for `status`. The refusal of any other task clears that.
     async fn record_refusal<T>(
         &mut self,
         task: &DataTask,
