@@ -65,6 +65,32 @@ async fn outage_is_no_loss_only_if_no_node_has_peers() {
 }
 
 #[tokio::test]
+async fn loss_that_cannot_be_saved_survives_a_crash() {
+    let (directory, port) = (tempfile::tempdir().unwrap(), Port::lease().unwrap());
+    let address = port.address();
+    let settings = json!({ "health": { "url": format!("http://{address}/") } });
+    let start_daemon = || protector(directory.path(), &port, settings.clone());
+    let daemon = start_daemon();
+    let listener = json!({ "database": address, "bind": "127.0.0.1", "peers": [] });
+    let record = json!({ "watched": { "listener": listener, "row_gaps": {} } });
+    let checks = &daemon.helper.directory;
+    let file = checks.join("standby.json");
+    fs::create_dir_all(checks.join("writes")).unwrap();
+    fs::write(checks.join("writes/report.json"), r#"{"rejected":2}"#).unwrap();
+    fs::write(&file, record.to_string()).unwrap();
+    // This loads the record. A directory in its place then fails every save.
+    daemon.note_pause().await.unwrap();
+    fs::remove_file(&file).unwrap();
+    fs::create_dir(&file).unwrap();
+    let losses = daemon.watch_replication().await.unwrap();
+    assert_eq!(losses.len(), 1);
+
+    fs::remove_dir(&file).unwrap();
+    fs::write(&file, record.to_string()).unwrap();
+    assert_eq!(start_daemon().watch_replication().await.unwrap(), losses);
+}
+
+#[tokio::test]
 async fn report_that_cannot_be_cleared_is_counted_once() {
     let (directory, port) = (tempfile::tempdir().unwrap(), Port::lease().unwrap());
     let address = port.address();

@@ -1,14 +1,16 @@
 //! Collects the possible losses of replicated writes. `data::replication` in the core decides what
 //! counts as one. Nothing here touches the database or the stored writes.
 //!
-//! | Event | Effect on the record |
-//! |---|---|
-//! | A sample shows that nothing received the peers' writes | A note and its loss are added |
-//! | The daemon was paused while no listener ran | The same |
-//! | The listener has finished a replay | The notes and losses of its report are added |
-//! | New notes only describe an outage, and no node replicates | They are withdrawn |
-//! | A loss has reached the ledger | It is removed |
-//! | A planned restart's replay returns a loss that pauses the plan | It is removed: see `take_pausing_losses` |
+//! | Event | Effect on the record | Saved by |
+//! |---|---|---|
+//! | A sample shows that nothing received the peers' writes | A note and its loss are added | The step that took the sample |
+//! | The daemon was paused while no listener ran | The same | The next pass |
+//! | The listener has finished a replay | The notes and losses of its report are added | `collect_report`, if there is a loss |
+//! | New notes only describe an outage, and no node replicates | They are withdrawn | Nothing: they were not saved yet |
+//! | A loss has reached the ledger | It is removed | `confirm_losses_reported` |
+//! | A planned restart's replay returns a loss that pauses the plan | It is removed: see `take_pausing_losses` | The next pass |
+//!
+//! Each pass of `watch_replication` saves whatever is still unsaved.
 
 use aegis_updates_core::data::replication::{Note, Receivers, Report, Sample, pauses_plan};
 use aegis_updates_core::data::status::LostData;
@@ -132,12 +134,10 @@ impl Standby<'_> {
             let notes = added.notes(&control.skipped_directory().to_string_lossy());
             self.note_unless_unreplicated(notes).await;
         }
-        // On a full disk, the losses are still reported from memory.
-        if !self.unreported.is_empty() {
-            let _ = self.save().await;
-        }
+        // On a full disk, the losses are reported from memory. The report stays, in case of a crash.
+        let are_losses_saved = self.unreported.is_empty() || self.save().await.is_ok();
         // The listener may have added to the report meanwhile, or loaded it for another replay.
-        if control.is_finished() && control.report() == Ok(report) {
+        if are_losses_saved && control.is_finished() && control.report() == Ok(report) {
             self.clear_report()?;
         }
         Ok(())
