@@ -68,7 +68,8 @@ pub struct Records {
     pub carry: Carry,
     /// The last plan accepted that this host misses replicated writes. So does its automatic rollback.
     pub may_miss_writes: bool,
-    /// Why the last rollback was refused, until a restart is allowed.
+    /// Why the last rollback was refused. It is cleared when an update passes its rehearsal, a restart is
+    /// allowed (see `clear_refusal`), or a task other than a rollback is refused after the stop.
     pub refused_rollback: Option<Hold>,
     /// The losses that may not have reached the ledger yet. Each comparison reports them again.
     pub unreported: Vec<Finding>,

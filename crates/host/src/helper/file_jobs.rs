@@ -227,6 +227,17 @@ impl FileJob {
 }
 
 /// Returns a test for whether a path belongs to the `models` of a `FileJob::Restore`.
+///
+/// | Selection | Paths | `vault`, `audit_logs`, `staging`, `tmp` | `timeseries/cold` |
+/// |---|---|---|---|
+/// | `None` | All | Yes | Yes |
+/// | A model | Those that it claims | No | With `timeseries` |
+/// | `other-files` | Those that no model claims | Yes | No |
+/// | `./ENTRY` | Those of the entry that are in `Scope` | No | With `./timeseries` |
+///
+/// An operator selects `other-files`, which also holds the models that claim no files. The core's rule
+/// selects `./ENTRY`, and so restores only what it has judged. It judges the cold tier because no count
+/// covers it. That tier still returns with its model, because Aegis moves points between the two.
 fn selector(adapter: &Adapter, models: Option<&BTreeSet<String>>) -> impl Fn(&Path) -> bool {
     let (model_files, scope) = (adapter.model_files(), Scope::of(adapter));
     move |path: &Path| {
@@ -260,6 +271,9 @@ fn restore(
 
 /// Whether `copy` justifies this change to a selected path. A converted copy is an export of collections,
 /// each in `MODEL/NAME.json`, so the absence of anything else from it is no reason to remove that.
+///
+/// Removing a `NAME.json` is safe only because `conversion::export` also copies the files that the
+/// database has not read. Otherwise, the restore would delete an unreadable collection.
 fn is_allowed(copy: &CopyId, path: &Path, change: Change) -> bool {
     let is_json = path.extension().is_some_and(|it| it == "json");
     let names_collection = is_json && path.components().count() == 2;
@@ -282,6 +296,36 @@ mod tests {
     use std::os::unix::fs::DirBuilderExt;
 
     use super::*;
+    use crate::adapter::RejoinEvidence;
+    use crate::adapter::aegis::{Aegis, Settings};
+
+    #[tokio::test]
+    async fn restore_selects_paths_by_model_or_by_entry() {
+        let settings = Settings {
+            address: "127.0.0.1:0".to_owned(),
+            node_id: "db1".to_owned(),
+            advertised: None,
+            timeout: std::time::Duration::from_secs(1),
+            ca_file: None,
+            tls_name: None,
+            rejoin_evidence: RejoinEvidence::Peers,
+        };
+        let adapter = Adapter::Aegis(Aegis::new(settings, None).unwrap());
+        let all = "timeseries/hot timeseries/cold/1 oplog/1 oplog/2.tmp vault/key";
+        for (name, expected) in [
+            (None, all),
+            (Some("timeseries"), "timeseries/hot timeseries/cold/1"),
+            (Some(OTHER_FILES), "oplog/1 oplog/2.tmp vault/key"),
+            (Some("./oplog"), "oplog/1"),
+            (Some("./timeseries"), "timeseries/cold/1"),
+            (Some("./vault"), ""),
+        ] {
+            let models = name.map(|it| BTreeSet::from([it.to_owned()]));
+            let is_selected = selector(&adapter, models.as_ref());
+            let selected = Vec::from_iter(all.split(' ').filter(|it| is_selected(Path::new(it))));
+            assert_eq!(selected.join(" "), expected, "{name:?}");
+        }
+    }
 
     #[test]
     fn list_takes_the_lock_only_to_finish_a_restore() {

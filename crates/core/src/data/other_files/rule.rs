@@ -13,7 +13,10 @@
 //! |---|---|
 //! | `has_wal_name` | Is named like a log, such as `wal/1` or `data.aof` |
 //! | `Comparison::is_log` | Is treated as a log: a restart empties it, or it `has_wal_name` and may be the database's |
-//! | `is_text_log` | Is named like diagnostic output, such as `server.log`. Emptying it is no loss |
+//! | `is_text_log` | Is named like diagnostic output, such as `server.log`. It never counts as `collapsed` |
+//!
+//! `is_log` wins over `is_text_log`: a `server.log` that a restart empties is treated as a write-ahead
+//! log, because its name does not prove that it holds no records.
 //!
 //! `suspects` selects the files that have changed since the copy. The first row that applies to such
 //! a file is its `Case`. "Log" means `is_log`, and "ignores" means `Comparison::is_ignored`.
@@ -122,6 +125,14 @@ pub fn filled_entries(files: &OtherFiles) -> BTreeSet<String> {
 
 impl Rollback<'_> {
     /// Returns the files whose content the copy lacks, and the logs whose content only the copy has.
+    ///
+    /// Content is compared by `Measure`, because a save can write equal data as different bytes. Digits in
+    /// paths are ignored. These changes therefore go unseen:
+    ///
+    /// - In JSON: renamed keys, swapped values, and new values of floats or of the outermost object's scalars.
+    /// - In other files: one that keeps the length, the first byte and the sum of the bytes. In a file
+    ///   as small as a header, one that keeps the length.
+    /// - In a file too large to read: one that keeps the length, the first byte and the modification time.
     pub fn suspects(&self) -> BTreeSet<&str> {
         let mut paths = gained(self.now, &[self.copy]);
         // The target reads a file that every version has, and no version reads another user's.
@@ -163,11 +174,18 @@ impl Rollback<'_> {
         filled(self.copy).any(|(path, _)| is_restored(path) && comparison.is_log(path))
     }
 
-    /// Returns the entries that stay safe whatever clients add, provided that there are no risks now.
+    /// Returns the entries in which no later write can be hidden, provided that there are no risks now.
     ///
     /// New content is hidden only in an entry that the new release uses and the target does not. An
     /// entry is therefore safe if the target uses it, or if the new release does not. That takes both
-    /// trials to show. The caller still judges files with a log's name each time.
+    /// trials to show.
+    ///
+    /// The caller skips the whole rule if every suspect is in such an entry and none `has_wal_name`. That
+    /// saves two trials while the database is down, and rests on two assumptions:
+    ///
+    /// - No file becomes `Destroyed`: the target treats later content as it did the trial's.
+    /// - The entry has no log under another name. An entry that the writer's stop leaves empty is never
+    ///   returned, but a log that keeps a header, or shares its entry with other content, is missed.
     pub fn safe_entries(&self) -> BTreeSet<String> {
         let comparison = Comparison::of(self);
         let (Some(by_writer), Some(by_target)) = (comparison.by_writer, comparison.by_target)
@@ -431,6 +449,16 @@ mod tests {
             (
                 "text log",
                 "db.log=x | db.log=x | db.log=xx | ? | db.log=xx | restores",
+                None,
+            ),
+            (
+                "text log that a restart empties",
+                "db.log=x | | db.log=xx | !db.log= | !db.log= | restores",
+                Some(Mismatched),
+            ),
+            (
+                "text log that only the target empties",
+                "db.log=x | | db.log=xx | !db.log=xx | !db.log= | restores",
                 None,
             ),
             (

@@ -227,8 +227,8 @@ impl<H: DataHost> Step<'_, H> {
             // A refusal takes precedence over the failure to store it.
             return result.and(Err(why.into()));
         }
-        // Only the decision of a rollback converts. A conversion is derived from files that still
-        // exist, and stays if the stored restart needs it.
+        // A rollback may convert, and so may a restart after an unverified conversion. A conversion is
+        // derived from files that still exist, and stays if the stored restart needs it.
         if (task.is_rollback || self.records.has_converted()) && !self.records.is_uncountable {
             self.delete_conversions().await;
         }

@@ -9,6 +9,15 @@
 //! | 5. Delete a restored `--back-up-data` copy | The phase is still `Replaced`, so the next step deletes it |
 //!
 //! Step 4 cancels a restore that `DataHost::allows_restore` forbids, so the database keeps its files.
+//!
+//! What keeps the copy of step 2:
+//!
+//! | Mark | Protects it from | Until |
+//! |---|---|---|
+//! | `Origin::copy` | Nothing. It names the files that `verify` compares with | |
+//! | `Restart::saved` | Expiry, `delete_spare` and an operator's deletion | The restart ends, or `require_repair` offers the deletion |
+//! | `Records::retained` | `expire_unusable` and `delete_spare` | Its recorded time, if it has one |
+//! | An ID without a number, such as `replaced-X` | `delete_spare` | It expires |
 
 use super::copies::{delete_spare, whole_copy_of};
 use super::start::Purpose;

@@ -103,8 +103,10 @@ impl<H: DataHost> Step<'_, H> {
     ) -> Result<(), Unknown> {
         let kind = match whole_copy_of(self.host, owner).await? {
             Some(existing) if existing == *id => return Ok(()),
-            // An earlier plan's copy is still there, so its binary has not run since. The files are
-            // another release's, and must not take the place of that copy.
+            // Once `owner` runs as the good binary, `Effect::BackUp` deletes its copy through
+            // `retire_whole_copies`, and is retried if that fails. A copy that is still there is therefore
+            // taken to mean that the files are another release's, which must not take its place.
+            // They are retained, in case `owner` did write them.
             Some(_) => {
                 self.retain_replaced(id.clone());
                 self.store().await?;

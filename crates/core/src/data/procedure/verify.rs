@@ -141,6 +141,7 @@ impl<H: DataHost> Step<'_, H> {
         };
         let source = restart.task.policy.restore_copy.as_ref();
         // A copy that cannot be deleted now does not keep the node out. The next restart tries again.
+        // An outdated `--back-up-data` copy is also deleted by `retire_whole_copies`.
         if self.host.layout().storage == Storage::Directory
             && let Ok(()) = expire_unusable(self.host, &mut self.records, reachable, source).await
         {

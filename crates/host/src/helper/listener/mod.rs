@@ -431,6 +431,8 @@ impl Listener {
     /// the database fails.
     async fn replay(&self) -> Result<()> {
         let mut is_up = self.is_database_up().await;
+        // Only an unbroken replay can stall. A 429 or 503 ends this one, and is no reason to give up the
+        // order of the writes: `Upstream::replay_source` handles a rate limit.
         let mut progress = Progress(None);
         while is_up {
             let mut guard = self.state.lock().await;

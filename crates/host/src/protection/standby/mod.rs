@@ -12,7 +12,7 @@
 //! `watch_for_outages`, `hold_listener` and `replay` are in the sibling module `replay`.
 //!
 //! Each pass over a watched node (`maintain`) tells the listener whether the plan wants it. It then
-//! takes the first row that applies. `is_idle` means that there is no hold and no write to deliver.
+//! takes the first row that applies (`next_action`). `is_idle` means no hold and no write to deliver.
 //!
 //! | Listener | `is_idle` | Plan | Action |
 //! |---|---|---|---|
@@ -49,6 +49,29 @@ use crate::helper::listener::{Control, Settings};
 
 /// The least time between two starts of a listener that keeps failing.
 const RESTART_INTERVAL: Duration = Duration::from_secs(2);
+
+enum Listener {
+    Running,
+    Exited,
+    NeverRan,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Action {
+    KeepWatching,
+    EndWatch,
+    Respawn,
+}
+
+/// The second table at the top of this file. `is_wanted` is `None` without a plan.
+fn next_action(listener: &Listener, is_idle: bool, is_wanted: Option<bool>) -> Action {
+    match listener {
+        Listener::Exited | Listener::NeverRan if is_idle && is_wanted.is_none() => Action::EndWatch,
+        Listener::Exited if !is_idle || is_wanted == Some(true) => Action::Respawn,
+        // Only `start_standby` starts a watch's first listener, once the plan is about to restart the node.
+        Listener::Running | Listener::Exited | Listener::NeverRan => Action::KeepWatching,
+    }
+}
 
 /// What became of a listener that was told to exit.
 #[derive(Debug, PartialEq, Eq)]
@@ -225,7 +248,7 @@ impl Standby<'_> {
         control.is_finished() && !is_held()
     }
 
-    /// Applies the second table at the top of this file.
+    /// Carries out `next_action`.
     ///
     /// An unknown plan counts as none. It means that the cluster state lacks this node, which is permanent
     /// after its removal, so waiting could keep the listener forever. Ending the watch only stops the
@@ -235,30 +258,33 @@ impl Standby<'_> {
             return Ok(());
         };
         let (protector, control) = (self.protector, self.protector.control());
-        let is_wanted = plan.is_some_and(|plan| plan.needs_listener(self.restarted_by));
-        control.set_wanted(is_wanted)?;
-        let is_running = control.is_running();
+        let is_wanted = plan.map(|plan| plan.needs_listener(self.restarted_by));
+        control.set_wanted(is_wanted == Some(true))?;
+        let listener = match control.is_running() {
+            true => Listener::Running,
+            false if self.has_listener_run => Listener::Exited,
+            false => Listener::NeverRan,
+        };
         let is_idle = self.is_idle();
         if is_idle {
             self.collect_report().await?;
         }
-        if is_running {
-            return Ok(());
-        }
-        // Only `start_standby` starts a watch's first listener, once the plan is about to restart the node.
-        let needs_respawn = self.has_listener_run && (!is_idle || is_wanted);
         let last_start = self.cache.listener_respawned_at;
-        if is_idle && plan.is_none() {
-            // Waiting for the session while the record is locked could deadlock.
-            if let Some(session) = Session::try_open(protector).await
-                && session?.state.restart_coverage.is_none()
-            {
-                self.end_watch();
+        match next_action(&listener, is_idle, is_wanted) {
+            Action::EndWatch => {
+                // Waiting for the session while the record is locked could deadlock.
+                if let Some(session) = Session::try_open(protector).await
+                    && session?.state.restart_coverage.is_none()
+                {
+                    self.end_watch();
+                }
             }
-        } else if needs_respawn && last_start.is_none_or(|at| at.elapsed() >= RESTART_INTERVAL) {
-            self.cache.listener_respawned_at = Some(Instant::now());
-            let job = Job::Listen(coverage.listener);
-            protector.helper.spawn(job).await?;
+            Action::Respawn if last_start.is_none_or(|at| at.elapsed() >= RESTART_INTERVAL) => {
+                self.cache.listener_respawned_at = Some(Instant::now());
+                let job = Job::Listen(coverage.listener);
+                protector.helper.spawn(job).await?;
+            }
+            Action::Respawn | Action::KeepWatching => {}
         }
         Ok(())
     }
@@ -267,6 +293,26 @@ impl Standby<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_exited_listener_with_work_is_respawned() {
+        let rows = [
+            (Listener::Running, true, None, Action::KeepWatching),
+            (Listener::Running, false, Some(true), Action::KeepWatching),
+            (Listener::Exited, true, None, Action::EndWatch),
+            (Listener::Exited, true, Some(false), Action::KeepWatching),
+            (Listener::Exited, true, Some(true), Action::Respawn),
+            (Listener::Exited, false, None, Action::Respawn),
+            (Listener::Exited, false, Some(false), Action::Respawn),
+            (Listener::NeverRan, true, None, Action::EndWatch),
+            (Listener::NeverRan, true, Some(true), Action::KeepWatching),
+            (Listener::NeverRan, false, None, Action::KeepWatching),
+        ];
+        for (row, (listener, is_idle, is_wanted, expected)) in rows.into_iter().enumerate() {
+            let action = next_action(&listener, is_idle, is_wanted);
+            assert_eq!(action, expected, "row {row}");
+        }
+    }
 
     #[tokio::test]
     async fn dismissal_never_takes_a_running_listener_for_exited() {

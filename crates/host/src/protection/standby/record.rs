@@ -107,7 +107,8 @@ impl Protector {
         if may_hide_loss {
             record.unreported.extend(Note::Interrupted.loss(false));
         }
-        // An earlier release keeps no record for its listener.
+        // A planned restart implies a watch and a listener, so its coverage overrides the record's. The
+        // record may be damaged, or missing because an earlier release kept none.
         if state.restart_coverage.is_some() {
             (record.coverage, record.has_listener_run) = (state.restart_coverage, true);
         }
