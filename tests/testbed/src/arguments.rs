@@ -41,4 +41,8 @@ pub enum ScenarioName {
     C,
     /// Roll back a completed roll
     D,
+    /// Lose the quorum during a roll, which rolls the cluster back
+    E,
+    /// Roll a release that would lose data, which is refused before any restart
+    F,
 }

@@ -19,7 +19,7 @@ use crate::console::{print_detail, print_line, print_summary, set_compact, show_
 use crate::scenario_result::ScenarioResult;
 use crate::scenario_run::{CONNECTIONS, RATE_PER_S};
 use crate::scenarios::FinishedScenario;
-use crate::{check_trace, scenarios};
+use crate::{check_trace, scenarios, summary};
 
 pub async fn run(options: Options) -> Exit {
     if let Some(path) = &options.check {
@@ -31,8 +31,13 @@ pub async fn run(options: Options) -> Exit {
         name = shutdown_signal() => Err(Error(format!("interrupted by {name}"))),
     };
     match result {
+        Ok(results) if results.is_empty() => {
+            print_line("No scenario ran.");
+            Exit::Internal
+        }
         Ok(results) => {
-            print_line("");
+            print_summary(&summary::clients(&results));
+            print_detail("");
             print_detail(report::render(&results).trim_end());
             if report::all_passed(&results) {
                 print_summary("All checks passed. Add --verbose to see every step and check.");
@@ -70,7 +75,7 @@ async fn run_demo(options: &Options) -> Result<Vec<ScenarioResult>, Error> {
     results
 }
 
-/// Runs the scenario that `--act` selects, or all four. A roll is a rolling update. Scenario d
+/// Runs the scenario that `--act` selects, or all six. A roll is a rolling update. Scenario d
 /// rolls one back, so it needs a completed roll first.
 async fn run_scenarios(
     cluster: &mut Cluster,
@@ -86,12 +91,17 @@ async fn run_scenarios(
             let rolled_back = scenarios::roll_back(cluster, &rolled).await?;
             vec![rolled, rolled_back]
         }
+        Some(ScenarioName::E) => vec![scenarios::lose_quorum(cluster).await?],
+        Some(ScenarioName::F) => Vec::from_iter(scenarios::refuse_data_loss(cluster).await?),
         None => {
             let mut finished = vec![scenarios::roll(cluster, &first).await?];
             finished.push(scenarios::fail_on_second_node(cluster).await?);
             let rolled = scenarios::kill_leader(cluster).await?;
             let rolled_back = scenarios::roll_back(cluster, &rolled).await?;
             finished.extend([rolled, rolled_back]);
+            cluster.restart_origin().await?;
+            finished.push(scenarios::lose_quorum(cluster).await?);
+            finished.extend(scenarios::refuse_data_loss(cluster).await?);
             finished
         }
     };

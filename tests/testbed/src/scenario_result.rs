@@ -7,6 +7,7 @@ use super::read_back::ReadBack;
 use super::{balancer, load};
 use crate::node_updates::StepFact;
 use crate::observations::Observations;
+use crate::rules::scenario::Verdict;
 
 /// Everything that the journal, the clients, the load balancer and the process observer recorded
 /// during one scenario.
@@ -29,6 +30,8 @@ pub struct ScenarioResult {
     pub balancer: Vec<balancer::Event>,
     pub observations: Observations,
     pub expected: Expected,
+    /// The checks that only this scenario has.
+    pub extra_checks: Vec<Verdict>,
 }
 
 /// The conditions that a scenario must meet to pass.

@@ -20,6 +20,7 @@ use crate::console::{EventPrinter, print_summary, show_progress};
 use crate::load_balancer::LoadBalancer;
 use crate::node_updates::StepFact;
 use crate::observations::{Health, Observations};
+use crate::rules::scenario::Verdict;
 use crate::scenario_result::{Expected, ScenarioResult};
 use crate::summary;
 
@@ -82,6 +83,8 @@ pub struct ScenarioRun {
     pub printer: EventPrinter,
     pub journal: Journal,
     pub plan: PlanId,
+    /// The checks that only this scenario has. `finish` adds them to the result.
+    pub extra_checks: Vec<Verdict>,
     /// The number of journal records from before the scenario.
     journal_start: usize,
     printed: Printed,
@@ -117,7 +120,7 @@ impl ScenarioRun {
         cluster: &Cluster,
         spec: ScenarioSpec,
     ) -> Result<Self, Error> {
-        print_summary(&format!("\nScenario {}: {}", spec.name, spec.title));
+        print_summary(&format!("Scenario {}: {}", spec.name, spec.title));
         show_progress("  starting the clients");
         // Start observing, and wait until every database is healthy and in rotation.
         let clock = cluster.tools.clock;
@@ -157,6 +160,7 @@ impl ScenarioRun {
             printer,
             journal,
             plan,
+            extra_checks: Vec::new(),
             journal_start,
             printed: Printed {
                 records: journal_start,
@@ -254,6 +258,7 @@ impl ScenarioRun {
             balancer: self.load_balancer.events(),
             observations: final_observations,
             expected,
+            extra_checks: self.extra_checks,
         };
         print_summary(&summary::render(&result));
         Ok(result)

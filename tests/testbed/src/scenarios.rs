@@ -1,5 +1,8 @@
-//! The demo's four scenarios. Each runs one plan for a roll (rolling update) or a rollback on a
+//! The demo's six scenarios. Each runs one plan for a roll (rolling update) or a rollback on a
 //! live cluster, may inject a fault, and defines the expected result.
+
+mod data_loss;
+mod quorum_loss;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,13 +12,13 @@ use aegis_updates_core::plans::deadlines::Deadlines;
 use aegis_updates_core::plans::strategy::{OnNodeFailure, Strategy};
 use serde_json::{Value, json};
 
+pub use self::data_loss::refuse_data_loss;
+pub use self::quorum_loss::lose_quorum;
 use super::cluster::Cluster;
 use super::error::Error;
 use super::releases::{Recipe, Release};
 use super::timings::Timings;
 use super::wait::wait_for;
-use crate::console::print_summary;
-use crate::node_updates::StepFact;
 use crate::scenario_result;
 use crate::scenario_result::{Expected, ScenarioResult};
 use crate::scenario_run::{CONNECTIONS, PlanAction, RATE_MIN_PER_S, ScenarioRun, ScenarioSpec};
@@ -84,18 +87,7 @@ pub async fn fail_on_second_node(cluster: &mut Cluster) -> Result<FinishedScenar
     let mut run = ScenarioRun::journal_start(cluster, spec).await?;
     let plan = run.plan;
     let status = run.wait_for_plan(cluster).await?;
-    let mut expected = expected(cluster, &before, &release, "RolledBack");
-    expected.updated_nodes = BTreeSet::from([first.clone(), second.clone()]);
-    // The third node is never updated, so it can remain the leader.
-    expected.order = scenario_result::UpdateOrder::NoneWhileLeading;
-    for (name, database) in &mut expected.databases {
-        // An affected node starts once for the update and once for the rollback.
-        database.starts = if expected.updated_nodes.contains(name) {
-            2
-        } else {
-            0
-        };
-    }
+    let expected = expected_rollback(cluster, &release, &[first.clone(), second.clone()]);
     let result = run.finish(cluster, status, expected).await?;
     Ok(FinishedScenario {
         result,
@@ -117,11 +109,12 @@ pub async fn kill_leader(cluster: &mut Cluster) -> Result<FinishedScenario, Erro
     let spec = ScenarioSpec::new("c", title, action);
     let mut run = ScenarioRun::journal_start(cluster, spec).await?;
     let plan = run.plan;
-    let leader = wait_for_restart(&mut run).await?;
+    wait_for_restarts::<1>(&mut run).await?;
+    let leader = run.journal.leader().map(ToString::to_string);
+    let leader = leader.ok_or_else(|| Error("no leader is known".to_owned()))?;
     cluster.host_mut(&leader)?.kill().await?;
     let fault = format!("killed the leader's daemon on {leader} with SIGKILL");
     run.printer.print_now("demo", &fault);
-    print_summary(&format!("  fault    {fault}"));
     // Keep printing progress while the daemon is down.
     let restart_at = tokio::time::Instant::now() + cluster.tools.timings.daemon_down.as_duration();
     while tokio::time::Instant::now() < restart_at {
@@ -235,6 +228,19 @@ pub fn expected(
     }
 }
 
+/// Returns the expectations for a roll of `release` that restarts only `nodes`, and rolls them back.
+fn expected_rollback(cluster: &Cluster, release: &Release, nodes: &[String]) -> Expected {
+    let mut expected = expected(cluster, &cluster.installed, release, "RolledBack");
+    expected.updated_nodes = nodes.iter().cloned().collect();
+    // The last node is never updated, so it can remain the leader.
+    expected.order = scenario_result::UpdateOrder::NoneWhileLeading;
+    for (name, database) in &mut expected.databases {
+        // An affected node starts once for the update and once for the rollback.
+        database.starts = if nodes.contains(name) { 2 } else { 0 };
+    }
+    expected
+}
+
 /// Returns the order of updates: the followers by name, then the leader's node.
 async fn order(cluster: &Cluster) -> Result<Vec<String>, Error> {
     let leader = cluster.leader().await?;
@@ -243,28 +249,19 @@ async fn order(cluster: &Cluster) -> Result<Vec<String>, Error> {
     Ok(names)
 }
 
-/// Waits until any database enters the `Restarting` step, and returns the leader's node at that
-/// moment.
-async fn wait_for_restart(run: &mut ScenarioRun) -> Result<String, Error> {
-    let is_restarting = |fact: &StepFact| fact.step == "Restarting";
-    let mut follow_error = None;
-    let description = "a node is down";
-    let wait = wait_for(STEP_TIMEOUT, description, async || {
-        match run.follow().await {
-            Ok(facts) => facts.iter().any(is_restarting).then_some(()),
-            // Stop waiting. The error is returned below.
-            Err(error) => {
-                follow_error = Some(error);
-                Some(())
-            }
-        }
-    });
-    wait.await?;
-    if let Some(error) = follow_error {
-        return Err(error);
-    }
-    let leader = run.journal.leader().map(ToString::to_string);
-    leader.ok_or_else(|| Error("no leader is known".to_owned()))
+/// Waits until `N` nodes have entered the `Restarting` step, and returns them in that order.
+async fn wait_for_restarts<const N: usize>(run: &mut ScenarioRun) -> Result<[String; N], Error> {
+    wait_for(STEP_TIMEOUT, "a node is down", async || {
+        let facts = match run.follow().await {
+            Ok(facts) => facts,
+            Err(error) => return Some(Err(error)),
+        };
+        let restarts = facts.into_iter().filter(|fact| fact.step == "Restarting");
+        let mut nodes: Vec<String> = restarts.map(|fact| fact.node).collect();
+        nodes.dedup();
+        nodes.first_chunk::<N>().cloned().map(Ok)
+    })
+    .await?
 }
 
 fn file_name(recipe: &Recipe) -> String {

@@ -45,6 +45,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use self::file_jobs::{FileJob, Location};
+pub use self::sandbox::probe as probe_sandbox;
 use self::trial::TrialJob;
 use crate::adapter::Adapter;
 use crate::installation::install::Install;

@@ -119,7 +119,7 @@ impl Cluster {
                 token: String::new(),
             },
             installed: installed.clone(),
-            _origin_port: origin_port,
+            origin_port,
             work_dir,
         };
         cluster.bootstrap().await?;

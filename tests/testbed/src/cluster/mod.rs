@@ -47,7 +47,7 @@ pub struct Cluster {
     pub api: Api,
     /// The release that every database runs while no plan is active.
     pub installed: Release,
-    _origin_port: Port,
+    origin_port: Port,
     /// Declared last so that it is dropped after everything that uses the directory.
     work_dir: WorkDir,
 }
@@ -152,6 +152,14 @@ impl Cluster {
         if let Some(origin) = self.origin.take() {
             origin.stop().await;
         }
+    }
+
+    /// Starts the download server again after `stop_origin`.
+    pub async fn restart_origin(&mut self) -> Result<(), Error> {
+        let address = self.origin_port.socket();
+        let origin = Origin::for_directory(address, &self.directory().join("origin")).await;
+        self.origin = Some(origin.map_err(Error::io("serve downloads on", address))?);
+        Ok(())
     }
 
     /// Returns an error message for the first daemon that has exited unexpectedly.

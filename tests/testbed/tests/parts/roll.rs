@@ -72,6 +72,7 @@ async fn roll(fixture: &Fixture, should_drain: bool) -> ScenarioResult {
         balancer: roll.balancer.events(),
         observations: observed,
         expected: expected(fixture),
+        extra_checks: Vec::new(),
     }
 }
 

@@ -22,7 +22,7 @@ pub struct Verdict {
 
 /// Runs every check on a scenario, in the order of the report.
 pub fn check_all(scenario: &ScenarioResult) -> Vec<Verdict> {
-    vec![
+    let mut verdicts = vec![
         plan::status(scenario),
         plan::updated_nodes(scenario),
         plan::order(scenario),
@@ -35,5 +35,7 @@ pub fn check_all(scenario: &ScenarioResult) -> Vec<Verdict> {
         databases::only_allowed_binaries(scenario),
         databases::versions(scenario),
         databases::observer_coverage(scenario),
-    ]
+    ];
+    verdicts.extend_from_slice(&scenario.extra_checks);
+    verdicts
 }

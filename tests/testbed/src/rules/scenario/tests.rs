@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::check_all;
+use super::{Verdict, check_all};
 use crate::load::{Acknowledged, Log, Outcome, RequestKind, RequestRecord};
 use crate::node_updates::StepFact;
 use crate::observations::{Health, HealthChange, Observations, Process};
@@ -101,6 +101,7 @@ fn passing_result() -> ScenarioResult {
         balancer: Vec::new(),
         observations,
         expected: expected(),
+        extra_checks: Vec::new(),
     }
 }
 
@@ -219,8 +220,17 @@ fn summary_and_progress_describe_nodes_and_clients() {
     assert_eq!(
         summary::render(&result),
         "  nodes    n2 updated, n3 updated, n1 updated
-  plan     completed in 13 s: n1 1.1.0, n2 1.1.0, n3 1.1.0; at most 1 down
-  clients  0 of 2201 requests failed, 0 of 1 writes lost"
+  plan     completed in 13 s: n1 1.1.0, n2 1.1.0, n3 1.1.0; at most 1 down"
+    );
+    let harmful = with_defect(|result| {
+        result.read_back.lost.push("k on n1 is None".to_owned());
+        result.load.sent[7].outcome = Outcome::Failed {
+            why: "HTTP 502".to_owned(),
+        };
+    });
+    assert_eq!(
+        summary::clients(&[harmful, passing_result()]),
+        "Clients: 1 of 4402 requests failed, 1 of 2 writes lost."
     );
     assert_eq!(
         summary::progress(&result.facts[..6], 900, 2),
@@ -229,9 +239,31 @@ fn summary_and_progress_describe_nodes_and_clients() {
 }
 
 #[test]
+fn summary_reports_the_same_pid_only_for_a_surviving_process() {
+    let mut result = with_defect(|result| result.facts.clear());
+    result.observations.processes = vec![
+        process("n1", 1, 100, None, OLD),
+        process("n2", 2, 12_000, None, OLD),
+        process("n3", 3, 100, Some(12_000), OLD),
+    ];
+    let text = summary::render(&result);
+    assert!(
+        text.contains("n1 still PID 1, n2 restarted, n3 unknown"),
+        "{text}"
+    );
+}
+
+#[test]
 fn each_defect_fails_its_check() {
     // Each case is the name of a check and a defect that must fail it.
-    let cases: [(&str, Defect); 15] = [
+    let cases: [(&str, Defect); 16] = [
+        ("data", &|result| {
+            result.extra_checks.push(Verdict {
+                name: "data",
+                ok: false,
+                detail: String::new(),
+            })
+        }),
         ("outcome", &|result| result.status = "RolledBack".to_owned()),
         ("nodes", &|result| {
             result.facts.retain(|fact| fact.node != "n3")
