@@ -21,6 +21,9 @@ const EARLY_PACKAGES: [&str; 4] = [
     "aegis-updates-host",
 ];
 
+/// The seeds of each kind of simulation that fit into CI's time. `--release` runs more.
+const REAL_LEVEL_SEEDS: &str = "300";
+
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match words.as_slice() {
@@ -51,7 +54,9 @@ fn run_first_level() -> Result<(), Failure> {
     let rest = format!("not (kind(lib) & ({}))", early.join(" | "));
     run(build_env
         .test_cargo()
-        .args(["nextest", "run", "--filterset", &rest]))
+        .args(["nextest", "run", "--filterset", &rest]))?;
+    // nextest does not run doctests.
+    run(build_env.test_cargo().args(["test", "--doc"]))
 }
 
 fn run_real_level() -> Result<(), Failure> {
@@ -62,6 +67,7 @@ fn run_real_level() -> Result<(), Failure> {
     scripts::check(build_env.workspace())?;
     release_build::check(&build_env)?;
     run(simulate::optimized_tests(build_env.quick_cargo())
+        .env("SEEDS_USUAL", REAL_LEVEL_SEEDS)
         .arg("--include-ignored")
         .arg("--skip=record_fixture"))?;
     run(build_env

@@ -26,7 +26,18 @@ use Lane::{Alone, Databases, Faults, Lab, Rounds};
 pub const PARTS: &[Part] = &[
     part("deny", Alone, &["deny check bans licenses sources"]),
     part("real", Alone, &["xtask test --real"]),
-    part("simulation", Alone, &["xtask simulate --seeds 4000"]),
+    part("demo", Alone, &["xtask demo"]),
+    part(
+        "simulation",
+        Alone,
+        &[
+            "xtask simulate --seeds 4000",
+            "xtask simulate --data",
+            "xtask simulate --quorum",
+            "xtask simulate --primary",
+            "xtask simulate --settings",
+        ],
+    ),
     part("replay", Alone, &["xtask suites replay replay-determinism"]),
     part("seeded-bugs", Alone, &["xtask seeded-bugs"]),
     part("restores", Alone, &["xtask suites cluster-restores"]),
