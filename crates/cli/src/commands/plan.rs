@@ -219,7 +219,7 @@ const PLANS: &[Column<Plan>] = columns![Plan:
     "PLAN" id, "KIND" kind, "VERSION" version, "STATUS" status, "CREATED" created_at, "BY" creator,
 ];
 const PLAN: &[Column<Plan>] = columns![Plan:
-    "plan" id, "kind" kind, "version" version, "status" status, "detail" detail as format_detail,
+    "plan" id, "kind" kind, "version" version, "status" status, "failure" failure, "detail" detail as format_detail,
     "paused from" paused_from, "rollback of" takes_back, "url" binary_url, "sha256" sha256,
     "revision" revision, "created" created_at, "by" creator, "approved by" approved_by,
     "ended" ended_at, "mixed versions" mixed, "point of no return" point_of_no_return, "snapshot" snapshot,
