@@ -320,7 +320,7 @@ impl Rig {
             &[],
         )
         .await?;
-        let join = "aegis-updates cluster join --join-token-file join.token";
+        let join = "aegis-updates cluster join --config \"$CONFIG\" --join-token-file join.token";
         let listener = std::net::TcpListener::bind(self.host().ports.probes.socket()).unwrap();
         let mut results = vec![("listen.probes", self.shell(NODE, join, &[]).await)];
         drop(listener);
@@ -388,14 +388,14 @@ impl Rig {
         let mut node = NODE;
         for line in section.split("```").nth(1).unwrap().lines().skip(1) {
             match line {
-                "systemctl stop aegis-updates" => {
+                "systemctl stop \"$UNIT\"" => {
                     self.stop().await;
                     for path in &kept {
                         fs::create_dir_all(path.parent().unwrap()).unwrap();
                         fs::write(path, "").unwrap();
                     }
                 }
-                "systemctl start aegis-updates" => {
+                "systemctl start \"$UNIT\"" => {
                     for path in &kept {
                         fs::remove_file(path)
                             .map_err(|_| format!("{} was deleted", path.display()))?;
@@ -434,10 +434,7 @@ impl Rig {
         variables: &[(&str, &Path)],
     ) -> Result<(), String> {
         let target = host(&self.cluster, node);
-        let script = line
-            .replace("aegis-updates ", "\"$UPDATER\" --yes ")
-            .replace("cluster join ", "cluster join --config \"$CONFIG\" ")
-            .replace("cluster init ", "cluster init --config \"$CONFIG\" ");
+        let script = line.replace("aegis-updates ", "\"$UPDATER\" --yes ");
         let output = Command::new("sh")
             .args(["-ec", script.as_str()])
             .current_dir(self.cluster.directory())

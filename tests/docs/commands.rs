@@ -18,7 +18,7 @@ const PROGRAM: &str = "aegis-updates ";
 /// Stands for a `{placeholder}` of a format string.
 const PLACEHOLDER: &str = "HOLE";
 /// These pages list the hidden duplicates.
-const COMPATIBILITY_PAGES: [&str; 3] = ["cli.md", "stability.md", "cluster-versions.md"];
+const COMPATIBILITY_PAGES: [&str; 3] = ["cli.md", "stability.md", "older-builds.md"];
 /// Text that only looks like a command, or whose flag names are computed. Each entry is the end of
 /// the file's path, and the text.
 const NOT_COMMANDS: [(&str, &str); 8] = [
