@@ -4,15 +4,15 @@
 //! network that tests can partition. Only `chaos`, which injects random faults, also runs rolling
 //! updates, on model hosts and databases.
 //!
-//! The `replay` feature builds only the chaos tests, and runs them deterministically on a simulated
+//! The `replay` feature builds only the chaos rounds, and runs them deterministically on a simulated
 //! network, disk and clock.
 
 #[cfg(not(feature = "replay"))]
 mod ca_replacement;
+#[cfg(not(feature = "replay"))]
 mod chaos;
 #[cfg(not(feature = "replay"))]
 mod clock_skew;
-mod helpers;
 #[cfg(not(feature = "replay"))]
 mod measure;
 #[cfg(not(feature = "replay"))]
@@ -26,5 +26,3 @@ mod support;
 
 #[cfg(feature = "replay")]
 mod replay;
-#[cfg(feature = "replay")]
-use self::replay::support;

@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::support::TestCluster;
+use super::support::{TestCluster, admin_call};
 
 /// The numbers of concurrent writers to measure.
 const WRITERS: [usize; 3] = [1, 64, 256];
@@ -52,7 +52,7 @@ async fn commits() {
                 async move {
                     let epoch = NEXT_EPOCH.fetch_add(1, Ordering::Relaxed);
                     let write = Command::InvalidateCache(InvalidateCache { keys, epoch });
-                    let written = service.submit(crate::helpers::admin_call(write)).await;
+                    let written = service.submit(admin_call(write)).await;
                     assert_eq!(written.unwrap(), Reply::Done);
                 }
             }

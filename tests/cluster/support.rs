@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use aegis_updates_api::member::Identity;
 use aegis_updates_core::access::token::Permission;
@@ -31,6 +31,10 @@ use aegis_updates_server::control::peers::wire::{
 use aegis_updates_server::control::replica::{Replica, Timeouts};
 use aegis_updates_server::control::service::{StateService as _, StatusService as _, WriteError};
 use aegis_updates_server::control::{member_service, reconciler, term};
+pub use aegis_updates_testbed::chaos::harness::helpers::{
+    CLUSTER, StubHost, TIMING, WAIT_TIMEOUT, admin_call, create_token, eventually,
+};
+pub use aegis_updates_testbed::chaos::harness::platform::wall_now;
 use aegis_updates_testbed::support::ports::lease;
 use futures_util::future::BoxFuture;
 use hyper::body::Bytes;
@@ -41,9 +45,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::clock_skew::{OffsetClock, sample};
-pub use crate::helpers::{
-    CLUSTER, StubHost, TIMING, WAIT_TIMEOUT, admin_call, create_token, eventually,
-};
 
 /// A placeholder for the CA's fingerprint in a new member's identity.
 const PLACEHOLDER_FINGERPRINT: [u8; 32] = [7; 32];
@@ -457,14 +458,6 @@ async fn join_until_admitted(contact: &Identity, join_request: &JoinRequest) -> 
         }
         sleep(Duration::from_millis(50)).await;
     }
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "certificates of these real listeners are valid from now on"
-)]
-pub fn wall_now() -> SystemTime {
-    SystemTime::now()
 }
 
 /// Listens on a port that stays leased until this process exits, so that nothing takes it while its

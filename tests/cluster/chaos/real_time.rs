@@ -4,6 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aegis_updates_testbed::chaos::harness::coverage::Coverage;
+use aegis_updates_testbed::chaos::harness::round;
+use aegis_updates_testbed::chaos::harness::round_config::RoundConfig;
 use aegis_updates_testbed::simulation::random::Random;
 use aegis_updates_testbed::variables::env_number;
 use tokio::runtime::Handle;
@@ -11,9 +14,6 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use tracing_subscriber::EnvFilter;
-
-use super::coverage::Coverage;
-use super::round_config::RoundConfig;
 
 /// The number of rounds in CI. Six rounds are only a smoke test, and long runs are started on
 /// demand.
@@ -47,9 +47,8 @@ async fn rounds() {
             let _permit = semaphore.acquire_owned().await;
             let config = RoundConfig::random(&mut Random::new(seed));
             let round = move || {
-                let round_with_timeout = async {
-                    timeout(ROUND_TIMEOUT, super::round::run(seed, config, coverage)).await
-                };
+                let round_with_timeout =
+                    async { timeout(ROUND_TIMEOUT, round::run(seed, config, coverage)).await };
                 Handle::current().block_on(round_with_timeout)
             };
             (seed, tokio::task::spawn_blocking(round).await)
@@ -100,7 +99,7 @@ async fn rounds() {
 async fn round_without_faults_completes_plans() {
     let coverage = Arc::new(Coverage::default());
     // Seed 1, with three members and no faults.
-    let violations_found = super::round::run(1, RoundConfig::calm(3), coverage.clone())
+    let violations_found = round::run(1, RoundConfig::calm(3), coverage.clone())
         .await
         .violations;
     assert!(

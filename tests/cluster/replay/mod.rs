@@ -2,16 +2,11 @@
 //!
 //! Three or five members run the real openraft, store, network code, leader loops and host drivers
 //! in one thread, on hosts of the `turmoil` network simulator. All randomness and time derive from
-//! the seed. The faults and checks are the chaos suite's modules, and only `member`, `platform` and
-//! `support` differ.
+//! the seed. The faults and checks are the chaos suite's modules, and only `member` and `platform`
+//! differ.
 //!
 //! `SEEDS` sets the number of seeds, `FROM` the first, and `THREADS` how many run at a time.
 //! `TRACE=1` prints a summary of each seed with its *trace*, a digest of the whole run.
-
-pub mod member;
-pub mod platform;
-mod simulation;
-pub mod support;
 
 use std::process::Command;
 use std::sync::Arc;
@@ -19,12 +14,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::channel;
 use std::time::Instant;
 
+use aegis_updates_testbed::chaos::harness::coverage::Coverage;
+use aegis_updates_testbed::chaos::harness::replay::simulation;
+use aegis_updates_testbed::chaos::harness::round_config::RoundConfig;
 use aegis_updates_testbed::simulation::random::Random;
 use aegis_updates_testbed::variables::env_number;
 use tracing_subscriber::EnvFilter;
-
-use crate::chaos::coverage::Coverage;
-use crate::chaos::round_config::RoundConfig;
 
 const SEEDS_DEFAULT: u64 = 20;
 /// A run with at least this many seeds must cover every kind of fault.

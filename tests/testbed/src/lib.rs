@@ -10,6 +10,7 @@
 //! - `scenarios` defines the demo's updates and `driver` runs them. `rules` checks the results,
 //!   and `summary` or `report` prints them.
 //! - `trace` stores everything that was observed in a run, and `rules` checks the invariants on it.
+//! - `chaos` runs members in one process and injects faults. Other crates can use it.
 //! - `support`, `stage`, `simulation` and `in_process` are harnesses that the test suites share.
 //!
 //! The checks on real daemons do not trust the daemons' own reports. The balancer, the observer and
@@ -39,6 +40,8 @@ pub mod arguments;
 pub mod backend;
 #[cfg(feature = "testing")]
 pub mod balancer;
+#[cfg(feature = "testing")]
+pub mod chaos;
 #[cfg(feature = "testing")]
 pub mod check_trace;
 #[cfg(feature = "testing")]

@@ -11,6 +11,7 @@ mod workload;
 
 use std::sync::Arc;
 
+use aegis_updates_testbed::chaos::harness::coverage::Coverage;
 use aegis_updates_testbed::variables::env_number;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -19,7 +20,6 @@ use tokio::time::Instant;
 use tracing_subscriber::EnvFilter;
 
 use self::scenario::Scenario;
-use super::coverage::Coverage;
 use super::real_time::CONCURRENCY_DEFAULT;
 
 /// Restores a majority while the others are down, all members, and a minority of a running cluster.

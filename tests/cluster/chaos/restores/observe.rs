@@ -16,13 +16,12 @@ use aegis_updates_server::control::member_service::MemberService;
 use aegis_updates_server::http::middleware::limiter::Limiter;
 use aegis_updates_server::http::router::router;
 use aegis_updates_server::http::state::ApiState;
+use aegis_updates_testbed::chaos::harness::checks::lineage::Point;
+use aegis_updates_testbed::chaos::harness::cluster::ChaosCluster;
+use aegis_updates_testbed::chaos::harness::daemon::MemberHost;
 use axum::body::Body;
 use http_body_util::BodyExt as _;
 use tower::ServiceExt as _;
-
-use crate::chaos::checks::lineage::Point;
-use crate::chaos::cluster::ChaosCluster;
-use crate::chaos::daemon::MemberHost;
 
 /// More records than a round writes.
 const JOURNAL_LIMIT: usize = 10_000;

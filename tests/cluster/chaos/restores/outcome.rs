@@ -4,9 +4,9 @@
 use aegis_updates_api::summary::Verdict;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_raft::view::Participation;
+use aegis_updates_testbed::chaos::harness::checks::lineage::{Lineage, Point};
 
 use super::observe::Observation;
-use crate::chaos::checks::lineage::{Lineage, Point};
 
 /// Returns the name of the outcome, or the rule that it breaks.
 ///

@@ -4,6 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aegis_updates_testbed::chaos::harness::backup::{Backup, wait_until_store_closed};
+use aegis_updates_testbed::chaos::harness::cluster::ChaosCluster;
+use aegis_updates_testbed::chaos::harness::coverage::Coverage;
+use aegis_updates_testbed::chaos::harness::daemon::MemberHost;
+use aegis_updates_testbed::chaos::harness::faults::restart;
+use aegis_updates_testbed::chaos::harness::member::Life;
+use aegis_updates_testbed::chaos::harness::network::FaultRates;
+use aegis_updates_testbed::chaos::harness::round::stop_members;
+use aegis_updates_testbed::chaos::harness::round_config::RoundConfig;
 use aegis_updates_testbed::simulation::random::Random;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
@@ -11,15 +20,6 @@ use tokio::time::{Instant, sleep};
 use super::observe::{create_viewer, observe};
 use super::outcome::{has_fork, judge};
 use super::scenario::{Intact, Scenario};
-use crate::chaos::backup::{Backup, wait_until_store_closed};
-use crate::chaos::cluster::ChaosCluster;
-use crate::chaos::coverage::Coverage;
-use crate::chaos::daemon::MemberHost;
-use crate::chaos::faults::restart;
-use crate::chaos::member::Life;
-use crate::chaos::network::FaultRates;
-use crate::chaos::round::stop_members;
-use crate::chaos::round_config::RoundConfig;
 use crate::support::WAIT_TIMEOUT;
 
 /// Longer than the interval between a member's progress reports.

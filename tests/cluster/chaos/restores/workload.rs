@@ -12,10 +12,10 @@ use aegis_updates_raft::view::Participation;
 use aegis_updates_server::control::service::{
     MembershipService as _, StateService as _, WriteError,
 };
+use aegis_updates_testbed::chaos::harness::daemon::MemberHost;
 use tokio::time::{Instant, sleep};
 
 use super::round::{POLL_INTERVAL, Round, Side};
-use crate::chaos::daemon::MemberHost;
 use crate::support::{WAIT_TIMEOUT, admin_call, create_token};
 
 /// Enough entries to build a Raft snapshot and purge the log before it.

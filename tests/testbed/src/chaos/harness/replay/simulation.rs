@@ -18,10 +18,10 @@ use tokio::sync::oneshot;
 use turmoil::{Builder, Sim};
 
 use super::platform;
-use crate::chaos::coverage::Coverage;
-use crate::chaos::round;
-use crate::chaos::round::RoundResult;
-use crate::chaos::round_config::RoundConfig;
+use crate::chaos::harness::coverage::Coverage;
+use crate::chaos::harness::round;
+use crate::chaos::harness::round::RoundResult;
+use crate::chaos::harness::round_config::RoundConfig;
 
 /// The code that a turmoil host runs until it is crashed.
 pub type HostMain = Box<dyn FnOnce() -> Pin<Box<dyn Future<Output = turmoil::Result>>>>;

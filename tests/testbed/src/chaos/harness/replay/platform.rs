@@ -6,6 +6,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
+use std::time::{Duration, SystemTime};
 
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_raft::platform::TcpListener;
@@ -134,6 +135,11 @@ pub fn empty_dir() -> TempDir {
         TempDir::new()
     };
     created.expect("a temporary directory can be created")
+}
+
+/// Returns a fixed time. The replay suite has no TLS, so certificate validity does not matter.
+pub fn wall_now() -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(START_WALL_MS.unsigned_abs())
 }
 
 pub struct Clock {

@@ -9,7 +9,7 @@ use aegis_updates_server::control::service::{WriteError, WriteRequest};
 
 use super::checks::durability::WriteOutcome;
 use super::clients::Client;
-use crate::support::{admin_call, create_token};
+use super::helpers::{admin_call, create_token};
 
 /// The maximum number of attempts for a write whose outcome is unknown.
 const ATTEMPTS_MAX: usize = 3;

@@ -14,15 +14,15 @@ use aegis_updates_core::state_machine::commands::{Command, PausePlan};
 use aegis_updates_core::state_machine::state::Reply;
 use aegis_updates_host::system::boot_clock::now_ms;
 use aegis_updates_server::control::service::MembershipService as _;
-use aegis_updates_testbed::simulation::random::Random;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::cluster::ChaosCluster;
+use super::helpers::admin_call;
 use super::member::Life;
 use super::network::FaultRates;
 use super::platform;
-use crate::support::admin_call;
+use crate::simulation::random::Random;
 
 /// How long the supervisor takes to notice that a daemon has exited.
 const SUPERVISOR_DELAY: Duration = Duration::from_millis(100);
@@ -249,10 +249,14 @@ impl FaultInjector {
 pub async fn supervise(cluster: Arc<ChaosCluster>) {
     loop {
         sleep(SUPERVISOR_DELAY).await;
-        let stalled = std::mem::take(&mut *cluster.stalled.lock().unwrap());
-        for name in stalled {
-            restart(&cluster, &name, sleep(SUPERVISOR_DELAY)).await;
-        }
+        restart_stalled(&cluster).await;
+    }
+}
+
+pub async fn restart_stalled(cluster: &Arc<ChaosCluster>) {
+    let stalled = std::mem::take(&mut *cluster.stalled.lock().unwrap());
+    for name in stalled {
+        restart(cluster, &name, sleep(SUPERVISOR_DELAY)).await;
     }
 }
 

@@ -20,7 +20,6 @@ impl Coverage {
     }
 
     /// Formats every count as `NAME=COUNT`.
-    #[cfg(not(feature = "replay"))]
     pub fn format_counts(&self) -> String {
         let counts = self.0.lock().unwrap();
         let pairs = counts.iter().map(|(name, times)| format!("{name}={times}"));
@@ -29,7 +28,6 @@ impl Coverage {
 
     /// Formats the minimum fault counts for this many rounds, for the results table of `cargo xtask
     /// suites`.
-    #[cfg(not(feature = "replay"))]
     pub fn format_minimums(rounds: u64) -> String {
         let minimums = FAULTS
             .iter()

@@ -15,19 +15,20 @@ use aegis_updates_raft::view::Participation;
 use aegis_updates_server::control::member_service::MemberService;
 use aegis_updates_server::control::reconciler::Probe;
 use aegis_updates_server::control::service::StatusService as _;
-use aegis_updates_testbed::simulation::random::Random;
-use aegis_updates_testbed::simulation::world::host::{Behaviour, Catalog, Release};
 use tokio::time::timeout;
 
 use super::checked_machine::LogChecker;
 use super::coverage::Coverage;
 use super::daemon::MemberHost;
+use super::helpers::{CLUSTER, eventually};
 use super::history::History;
 use super::member::Life;
 use super::model_hosts::Fleet;
 use super::network::FaultyNetwork;
+use super::platform::wall_now;
 use super::round_config::RoundConfig;
-use crate::support::{CLUSTER, eventually, wall_now};
+use crate::simulation::random::Random;
+use crate::simulation::world::host::{Behaviour, Catalog, Release};
 
 /// Longer than any response takes from a member that is not frozen.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);

@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aegis_updates_raft::network::{FaultAction, Faults, MessageKind};
-use aegis_updates_testbed::simulation::random::Random;
 
 use super::coverage::Coverage;
 use super::platform;
+use crate::simulation::random::Random;
 
 /// The rate of each fault, as a percentage of all messages.
 #[derive(Debug, Clone, Copy, Default)]

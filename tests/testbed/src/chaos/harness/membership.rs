@@ -18,8 +18,8 @@ use super::backup::{Backup, wait_until_store_closed};
 use super::clients::Client;
 use super::cluster::REQUEST_TIMEOUT;
 use super::faults::{FaultInjector, restart};
+use super::helpers::admin_call;
 use super::round::SETTLE_TIMEOUT;
-use crate::support::admin_call;
 
 /// The minimum age of a backup before it is restored.
 ///

@@ -25,15 +25,15 @@ use aegis_updates_raft::application::{
     Application, Applied, Column, EntryContext, RestoreError, Row, StoredRow,
 };
 use aegis_updates_server::control::machine::{PublishedState, StateMachine};
-use aegis_updates_testbed::rules;
-use aegis_updates_testbed::rules::journal_state::JournalState;
-use aegis_updates_testbed::rules::{at_most_once, plan_outcome, state_digest};
 
 use super::checks::lineage::{Lineage, Point};
 use super::checks::quorum_loss::CommitGaps;
 use super::coverage::Coverage;
 use super::history::History;
 use super::model_hosts::Fleet;
+use crate::rules;
+use crate::rules::journal_state::JournalState;
+use crate::rules::{at_most_once, plan_outcome, state_digest};
 
 /// A digest covers the whole state, so it is computed only once per this many entries.
 const DIGEST_EVERY: u64 = 4;
@@ -72,6 +72,7 @@ struct CheckerState {
     generations: BTreeMap<NodeName, Generation>,
     /// The state that the shared rules in `rules` derive from the journal.
     journal_state: JournalState,
+    journal: Vec<Record>,
     violations: Vec<String>,
 }
 
@@ -151,6 +152,11 @@ impl LogChecker {
         self.state.lock().unwrap().violations.push(violation);
     }
 
+    /// Returns the records of every entry that any member has applied.
+    pub fn journal(&self) -> Vec<Record> {
+        self.state.lock().unwrap().journal.clone()
+    }
+
     pub fn take_violations(&self) -> Vec<String> {
         std::mem::take(&mut self.state.lock().unwrap().violations)
     }
@@ -194,6 +200,7 @@ impl LogChecker {
         {
             checker_state.violations.push(format!("I8: {detail}"));
         }
+        checker_state.journal.extend_from_slice(facts);
         for record in facts {
             tracing::debug!(index, fact = ?record.fact, "written");
             if let Some((invariant, detail)) =

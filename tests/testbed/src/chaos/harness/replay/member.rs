@@ -15,8 +15,8 @@ use tokio::sync::oneshot;
 
 use super::platform;
 use super::simulation::{self, HostCommand, HostMain};
-use crate::chaos::cluster::ChaosCluster;
-use crate::chaos::daemon::{MemberHost, open};
+use crate::chaos::harness::cluster::ChaosCluster;
+use crate::chaos::harness::daemon::{MemberHost, open};
 
 /// The percentage of kills that are power cuts, which lose unsynced writes.
 const POWER_CUT_PERCENT: u64 = 50;

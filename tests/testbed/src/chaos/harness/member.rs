@@ -10,7 +10,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::cluster::ChaosCluster;
 use super::daemon::{MemberHost, open};
-use crate::support::WAIT_TIMEOUT;
+use super::helpers::WAIT_TIMEOUT;
 
 /// One run of a daemon, from its start until it is killed.
 pub struct Life {

@@ -19,10 +19,9 @@ use aegis_updates_core::fleet::observation::Database;
 use aegis_updates_core::host_machine::{Effect, Ledger, Process as Seen};
 use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
 use aegis_updates_host::system::boot_clock::now_ms;
-use aegis_updates_testbed::rules::{
-    at_most_once, max_unavailable, single_generation, verified_binaries,
-};
-use aegis_updates_testbed::simulation::world::host::{Catalog, Host};
+
+use crate::rules::{at_most_once, max_unavailable, single_generation, verified_binaries};
+use crate::simulation::world::host::{Catalog, Host};
 
 /// How long the supervisor waits before it restarts a crashed database.
 const BACKOFF_MS: u64 = 300;
@@ -324,7 +323,7 @@ impl Hosts {
             installed: Some(host.model.installed),
             version: process
                 .filter(|_| healthy)
-                .map(aegis_updates_testbed::simulation::world::host::Process::reported_version),
+                .map(crate::simulation::world::host::Process::reported_version),
             healthy,
             drained: host.model.drained,
         };

@@ -15,13 +15,13 @@ use aegis_updates_core::state_machine::commands::{
 };
 use aegis_updates_core::state_machine::state::{Reply, State};
 use aegis_updates_server::control::service::{StateService as _, WriteError};
-use aegis_updates_testbed::simulation::random::Random;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::checks::linearizability::OpKind;
 use super::cluster::ChaosCluster;
 use super::round_config::add_release;
+use crate::simulation::random::Random;
 
 /// The maximum number of plans that clients create in a round. Rollbacks of finished plans can
 /// exceed it.

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_raft::store::SystemClock;
@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
-use crate::support::WAIT_TIMEOUT;
+use super::helpers::WAIT_TIMEOUT;
 
 /// Every kind of fault, with the minimum number of occurrences per 100 rounds of a long run. "cut"
 /// is a partition, "image" a Raft snapshot installation, and "put_back" a restore from a backup.
@@ -45,6 +45,14 @@ const BIND_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 pub fn clock(_: MemberId) -> SystemClock {
     SystemClock::new().unwrap()
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "certificates of these real listeners are valid from now on"
+)]
+pub fn wall_now() -> SystemTime {
+    SystemTime::now()
 }
 
 pub fn empty_dir() -> TempDir {

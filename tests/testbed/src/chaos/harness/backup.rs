@@ -8,8 +8,8 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
+use super::helpers::WAIT_TIMEOUT;
 use super::platform::{self, Copied};
-use crate::support::WAIT_TIMEOUT;
 
 pub struct Backup {
     files: TempDir,

@@ -32,9 +32,9 @@ use tokio::time::{Instant, sleep};
 
 use super::checked_machine::CheckedMachine;
 use super::cluster::ChaosCluster;
+use super::helpers::{CLUSTER, StubHost, TIMING, WAIT_TIMEOUT};
 use super::model_effects::ModelEffects;
 use super::platform;
-use crate::support::{CLUSTER, StubHost, TIMING, WAIT_TIMEOUT};
 
 /// The part of a member that survives while its daemon is dead: its identity, address, directory
 /// and keys.

@@ -18,7 +18,6 @@ use aegis_updates_core::state_machine::persistence;
 use aegis_updates_core::state_machine::state::{Reply, State};
 use aegis_updates_raft::view::Participation;
 use aegis_updates_server::control::service::{PlanningService as _, StateService as _, WriteError};
-use aegis_updates_testbed::simulation::random::Random;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -28,8 +27,9 @@ use super::clients::Client;
 use super::cluster::ChaosCluster;
 use super::coverage::Coverage;
 use super::faults::{FaultInjector, supervise};
+use super::helpers::admin_call;
 use super::round_config::RoundConfig;
-use crate::support::admin_call;
+use crate::simulation::random::Random;
 
 /// How long the cluster may take to settle. The longest plan deadlines are a minute, and several
 /// can run in sequence.
@@ -45,7 +45,6 @@ pub struct RoundResult {
     /// A one-line summary with the time of each phase.
     pub summary: String,
     /// A digest of the run. It depends only on the seed if time is simulated.
-    #[allow(dead_code)] // Only the replay suite reads it.
     pub trace: Digest,
 }
 
@@ -138,7 +137,7 @@ fn spawn_clients(
 }
 
 /// Advances the model databases periodically, independently of the daemons.
-async fn tick_databases(cluster: Arc<ChaosCluster>) {
+pub async fn tick_databases(cluster: Arc<ChaosCluster>) {
     loop {
         cluster.fleet.with(|_| ());
         sleep(TICK_INTERVAL).await;
@@ -221,7 +220,7 @@ fn find_diverged(cluster: &ChaosCluster) -> Option<NodeName> {
 
 /// Returns the reason why the cluster has not settled, if any. Also kills the daemons of removed
 /// members.
-async fn unsettled_reason(cluster: &Arc<ChaosCluster>) -> Option<String> {
+pub async fn unsettled_reason(cluster: &Arc<ChaosCluster>) -> Option<String> {
     let Some(state) = read(cluster).await else {
         return Some(format!(
             "a member does not respond\n{}",
@@ -292,7 +291,7 @@ async fn kill_removed_member(cluster: &Arc<ChaosCluster>, state: &State) {
 }
 
 /// Formats what the cluster reports that it is waiting for.
-async fn describe_waits(cluster: &Arc<ChaosCluster>) -> String {
+pub async fn describe_waits(cluster: &Arc<ChaosCluster>) -> String {
     let target = cluster.pick_member();
     let explained = cluster.call(&target, async |member_service| {
         member_service.explain().await
@@ -309,13 +308,19 @@ async fn describe_waits(cluster: &Arc<ChaosCluster>) -> String {
     }
 }
 
-/// Collects the violations found during the round, and checks the final states and the client
-/// history.
-async fn collect_violations(cluster: &Arc<ChaosCluster>) -> Vec<String> {
+/// Removes and returns the violations that the hosts and the log have shown so far.
+pub fn take_violations(cluster: &ChaosCluster) -> Vec<String> {
     let mut violations = cluster
         .fleet
         .with(|hosts| std::mem::take(&mut hosts.violations));
     violations.extend(cluster.checker.take_violations());
+    violations
+}
+
+/// Collects the violations found during the round, and checks the final states and the client
+/// history.
+pub async fn collect_violations(cluster: &Arc<ChaosCluster>) -> Vec<String> {
+    let mut violations = take_violations(cluster);
     let states = cluster.states();
     let digests: Vec<_> = states
         .iter()

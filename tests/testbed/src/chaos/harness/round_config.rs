@@ -11,11 +11,11 @@ use aegis_updates_core::plans::spec::{Binary, Release};
 use aegis_updates_core::plans::strategy::{
     OnHandoffFailure, OnNodeFailure, OnQuorumLoss, OnUnreachable, Strategy,
 };
-use aegis_updates_testbed::simulation::random::Random;
-use aegis_updates_testbed::simulation::world::host;
-use aegis_updates_testbed::simulation::world::host::Behaviour;
 
 use super::model_hosts::Hosts;
+use crate::simulation::random::Random;
+use crate::simulation::world::host;
+use crate::simulation::world::host::Behaviour;
 
 #[derive(Debug, Clone)]
 pub struct RoundConfig {
@@ -48,7 +48,6 @@ impl RoundConfig {
         }
     }
 
-    #[cfg(not(feature = "replay"))]
     pub fn calm(members: usize) -> Self {
         let mut random = Random::new(1);
         Self {

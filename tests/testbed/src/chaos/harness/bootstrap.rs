@@ -24,10 +24,10 @@ use tokio::time::{Instant, sleep};
 
 use super::cluster::{ChaosCluster, MemberEntry, REQUEST_TIMEOUT};
 use super::daemon::MemberHost;
+use super::helpers::{CLUSTER, WAIT_TIMEOUT, admin_call};
 use super::member::Life;
-use super::platform::{empty_dir, free_address};
+use super::platform::{empty_dir, free_address, wall_now};
 use super::round::SETTLE_TIMEOUT;
-use crate::support::{CLUSTER, WAIT_TIMEOUT, admin_call, wall_now};
 
 impl ChaosCluster {
     /// Starts the first member and forms the cluster.

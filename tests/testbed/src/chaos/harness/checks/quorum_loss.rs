@@ -5,7 +5,7 @@
 //! This is one part of invariant I22 (`docs/internals/invariants.md`), which says that a shorter
 //! outage must not disturb an update.
 
-use aegis_updates_testbed::rules::quorum_loss;
+use crate::rules::quorum_loss;
 
 /// How much shorter than the grace period the longest gap may be. The cluster measures an outage
 /// from an entry's append to its commit. Earlier entries may commit within that time, so the gap

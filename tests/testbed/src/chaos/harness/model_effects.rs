@@ -20,12 +20,12 @@ use aegis_updates_host::agent::ledger_file::LedgerFile;
 use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
 use aegis_updates_host::storage::files;
 use aegis_updates_host::system::boot_clock::now_ms;
-use aegis_updates_testbed::simulation::random::Random;
 use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::model_hosts::{Fleet, Hosts};
+use crate::simulation::random::Random;
 
 /// The actions of the daemon on the host `name`.
 pub struct ModelEffects {
