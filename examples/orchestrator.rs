@@ -23,7 +23,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         is_leader: false,
     });
 
-    let orchestrator = UpdateOrchestrator::new("/usr/local/bin/aegis-server", "/var/lib/aegis");
+    // Empty paths select this host's only cluster.
+    let orchestrator = UpdateOrchestrator::new("", "");
     let plan = orchestrator.create_plan(version, url, sha256, nodes.collect())?;
     orchestrator.execute_plan(&plan.id).await?;
     println!("{}: {:?}", plan.id, orchestrator.get_plan(&plan.id)?.status);

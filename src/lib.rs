@@ -1,14 +1,14 @@
 //! A rolling updater for clustered databases.
 //!
 //! An `aegis-updates` daemon runs next to each database node, and the daemons form one Raft group
-//! that coordinates updates. This crate lets a Rust program on a cluster host control them.
+//! that coordinates updates. This crate lets a Rust program control them.
 //!
 //! # Modules
 //!
-//! These modules are clients of the local daemon. They connect to its control socket,
-//! `/run/aegis-updates/control.sock`, or to the path in [`orchestrator::CONTROL_SOCKET_VARIABLE`].
+//! These modules are clients of a [local daemon](orchestrator::UpdateOrchestrator::new), or of any
+//! member through a [`Connection`](orchestrator::Connection) with a token.
 //!
-//! - [`orchestrator`] creates, executes and reads update plans.
+//! - [`orchestrator`] creates, controls and reads update plans.
 //! - [`maintenance`] takes state snapshots, uses the cache, evaluates the activation policy and
 //!   rolls a release one scope at a time.
 //! - [`rollback`] rolls back the nodes of a finished plan.
@@ -33,6 +33,7 @@
 pub mod cli;
 #[cfg(feature = "daemon")]
 pub mod config;
+mod connection;
 #[cfg(feature = "daemon")]
 pub mod daemon;
 pub mod maintenance;
@@ -46,6 +47,18 @@ pub mod version;
 /// [`stage_binary`](binary::stage_binary), [`backup_current_binary`](binary::backup_current_binary),
 /// [`prepare`](binary::prepare) and [`apply_binary`](binary::apply_binary), in that order. None of
 /// them stops or restarts the database.
+///
+/// ```
+/// use std::path::Path;
+///
+/// use aegis_updates::binary::{Applied, BinaryError, Digest, apply_binary, prepare, stage_binary};
+///
+/// async fn install(download: &Path, target: &Path, digest: &Digest) -> Result<Applied, BinaryError> {
+///     let staged = stage_binary(download, digest).await?;
+///     let prepared = prepare(&staged.path, target, digest).await?;
+///     apply_binary(&prepared).await
+/// }
+/// ```
 pub mod binary {
     pub use aegis_updates_core::base::digest::{Digest, Malformed as MalformedDigest};
     pub use aegis_updates_core::base::duration::Millis;
@@ -69,6 +82,15 @@ pub mod binary {
 }
 
 /// Probes a database's Aegis-style `/health` endpoint, with the same code that the daemon uses.
+///
+/// ```
+/// use aegis_updates::health::{HealthCheck, HealthError, HealthSample, wait_for_healthy};
+///
+/// async fn wait_for_release(address: &str) -> Result<HealthSample, HealthError> {
+///     let check = HealthCheck::new(format!("http://{address}/health"));
+///     wait_for_healthy(&check, Some("0.3.0")).await
+/// }
+/// ```
 pub mod health {
     pub use aegis_updates_core::base::failure::Class as FailureClass;
     pub use aegis_updates_host::adapter::HealthSample;

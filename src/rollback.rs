@@ -2,6 +2,16 @@
 //!
 //! [`rollback_node`] and [`rollback_nodes`] ask the daemons to run a rollback plan, which drains
 //! and restarts each database. [`restore_backup`] only replaces a local file, and needs no daemon.
+//!
+//! ```
+//! use aegis_updates::orchestrator::{ClusterNode, Error, UpdateOrchestrator};
+//! use aegis_updates::rollback::rollback_node;
+//!
+//! async fn undo(node: &ClusterNode) -> Result<(), Error> {
+//!     let orchestrator = UpdateOrchestrator::new("/usr/local/bin/aegis-server", "/var/lib/aegis");
+//!     rollback_node(&orchestrator, "p-17", node).await
+//! }
+//! ```
 
 use std::path::Path;
 

@@ -1,9 +1,21 @@
 //! The version of this crate, and the database versions that the cluster's nodes run.
+//!
+//! ```
+//! use aegis_updates::orchestrator::Error;
+//! use aegis_updates::version::cluster_versions;
+//!
+//! async fn print_versions() -> Result<(), Error> {
+//!     for node in cluster_versions().await?.nodes {
+//!         println!("{}: {}", node.name, node.version.as_deref().unwrap_or("unknown"));
+//!     }
+//!     Ok(())
+//! }
+//! ```
 
 use aegis_updates_api::nodes;
 use serde::{Deserialize, Serialize};
 
-use crate::orchestrator::{Error, connect, control_socket};
+use crate::orchestrator::{Error, UpdateOrchestrator};
 
 /// The version of this crate.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -40,10 +52,21 @@ pub struct ClusterVersionInfo {
 /// Returns `no_daemon` if the daemon is unreachable, or the daemon's error if it cannot read the
 /// cluster state. An unreachable node is not an error.
 pub async fn cluster_versions() -> Result<ClusterVersionInfo, Error> {
-    let response: nodes::Versions = connect(&control_socket())?.versions().await?;
-    let nodes: Vec<_> = response.nodes.into_iter().map(node_version).collect();
-    let agree = response.agree && nodes.iter().all(|node| node.version.is_some());
-    Ok(ClusterVersionInfo { nodes, agree })
+    UpdateOrchestrator::new("", "").cluster_versions().await
+}
+
+impl UpdateOrchestrator {
+    /// Returns the version that each node of this orchestrator's cluster runs.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`cluster_versions`].
+    pub async fn cluster_versions(&self) -> Result<ClusterVersionInfo, Error> {
+        let response: nodes::Versions = self.client()?.versions().await?;
+        let nodes: Vec<_> = response.nodes.into_iter().map(node_version).collect();
+        let agree = response.agree && nodes.iter().all(|node| node.version.is_some());
+        Ok(ClusterVersionInfo { nodes, agree })
+    }
 }
 
 /// Converts the API's entry. For an unreachable host, the API repeats its last report, which may be

@@ -3,6 +3,15 @@
 //!
 //! `term::data` prints to standard output and `note!` to standard error. `Exit::Reached` means
 //! success.
+//!
+//! ```
+//! use aegis_updates::cli::{ConfigVerb, Exit};
+//! use aegis_updates::config::command;
+//!
+//! fn run_without_host_checks(verb: &ConfigVerb) -> Exit {
+//!     command::run(verb, |_config| Vec::new())
+//! }
+//! ```
 
 use std::path::Path;
 

@@ -1,5 +1,13 @@
 //! Re-exports the daemon's configuration types from `aegis_updates_server::config`, and adds the
 //! `aegis-updates config` command.
+//!
+//! ```
+//! use aegis_updates::config::{check, load};
+//!
+//! fn is_valid(path: &std::path::Path) -> bool {
+//!     load::load(path, std::env::vars()).is_ok_and(|config| check::check(&config).is_empty())
+//! }
+//! ```
 
 pub mod command;
 

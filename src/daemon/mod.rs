@@ -1,5 +1,16 @@
 //! The library API for creating or joining a cluster and for running the daemon inside the calling
 //! program, re-exported from `aegis_updates_server`. `command` is the binary's entry point.
+//!
+//! ```
+//! use aegis_updates::config::Config;
+//! use aegis_updates::daemon::{Options, init, serve};
+//!
+//! async fn first_start(config: Config, options: Options) -> Result<(), Box<dyn std::error::Error>> {
+//!     let formed = init(&config, None)?;
+//!     println!("created cluster {}", formed.identity.cluster);
+//!     Ok(serve(config, options).await?)
+//! }
+//! ```
 
 pub mod command;
 

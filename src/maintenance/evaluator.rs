@@ -13,7 +13,6 @@ pub use aegis_updates_core::policy::{
 };
 
 use super::{ActivationScope, Error, OtaManager};
-use crate::orchestrator::connect;
 
 /// Decides whether a release may be activated without an operator's command.
 #[derive(Debug, Clone, Copy, Default)]
@@ -85,7 +84,7 @@ impl OtaPolicyEvaluator {
         scope: &ActivationScope,
     ) -> Result<ActivationReport, Error> {
         let request = manager.plan_request(scope)?;
-        let client = connect(&manager.socket)?;
+        let client = manager.connection.client()?;
         let version = manager.version.clone();
         let evaluation = Evaluate { version };
         let policy = match client.evaluate_activation(&evaluation).await {

@@ -2,7 +2,20 @@
 //! rolling a release out to a group of nodes.
 //!
 //! [`MaintenanceService`] and [`OtaManager`] (over-the-air updates) are clients of the local
-//! daemon's control socket.
+//! daemon's control socket, or of any member after [`MaintenanceService::with_connection`].
+//!
+//! ```
+//! use aegis_updates::maintenance::{AuthorityId, Epoch, Error, MaintenanceService};
+//!
+//! async fn take_snapshot(service: &MaintenanceService) -> Result<(), Error> {
+//!     let last = service.snapshot_status().await?.last_snapshot_epoch;
+//!     let next = Epoch::new(last.get() + 1);
+//!     let digest = service.get_current_state().await?.compute_digest();
+//!     service.propose_snapshot(AuthorityId::new("nightly"), next, digest).await?;
+//!     println!("approved by {:?}", service.capture_snapshot().await?.members);
+//!     Ok(())
+//! }
+//! ```
 
 mod evaluator;
 mod ota;
@@ -10,7 +23,6 @@ mod rollout;
 
 use std::error::Error as StdError;
 use std::fmt;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -37,8 +49,8 @@ pub use rollout::{
 };
 use tokio::time::{Instant, sleep};
 
+use crate::connection::{Connection, Selector};
 pub use crate::orchestrator::Error;
-use crate::orchestrator::{connect, control_socket};
 
 /// How often to poll a state snapshot. The members usually finish one within milliseconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -94,7 +106,7 @@ pub struct SnapshotConfig {
 /// Every method that contacts the daemon can also fail as described in [`Error`].
 #[derive(Debug)]
 pub struct MaintenanceService {
-    socket: PathBuf,
+    connection: Connection,
     config: MaintenanceServiceConfig,
     /// The snapshot that this service proposed most recently.
     proposed: Mutex<Option<SnapshotId>>,
@@ -182,15 +194,25 @@ impl MaintenanceService {
             return Err(Error::new("malformed_duration", detail));
         }
         Ok(Self {
-            socket: control_socket(),
+            connection: Connection::local(Selector::default()),
             config,
             proposed: Mutex::new(None),
         })
     }
 
+    /// Uses this member instead of the local daemon, also for cached values and in [`Self::ota`].
+    #[must_use]
+    pub fn with_connection(mut self, connection: Connection) -> Self {
+        self.connection = connection;
+        self
+    }
+
     /// Creates a manager that rolls `version` with this service's [`OTAConfig`].
     pub fn ota(&self, version: impl Into<String>) -> OtaManager {
-        OtaManager::new(version, self.config.ota)
+        OtaManager {
+            connection: self.connection.clone(),
+            ..OtaManager::new(version, self.config.ota)
+        }
     }
 
     /// Proposes a state snapshot, and returns without waiting for it.
@@ -426,7 +448,7 @@ impl MaintenanceService {
     }
 
     fn client(&self) -> Result<Client, Error> {
-        connect(&self.socket)
+        self.connection.client()
     }
 
     async fn snapshots(&self) -> Result<Snapshots, Error> {

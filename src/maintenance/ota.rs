@@ -1,7 +1,6 @@
 //! `OtaManager` (over-the-air updates) rolls a release out to one scope at a time. For each scope
 //! it asks the local daemon to create a plan.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use aegis_updates_api::plans::{CreatePlan, Execute, PlanRef, PlanResponse, PlanWriteResponse};
@@ -13,7 +12,7 @@ use aegis_updates_core::plans::spec::Kind;
 use serde_json::json;
 
 use super::Error;
-use crate::orchestrator::{connect, control_socket};
+use crate::connection::{Connection, Selector};
 
 /// The configuration of an [`OtaManager`].
 #[derive(Debug, Clone, Copy)]
@@ -50,7 +49,7 @@ pub struct OtaManager {
     pub sha256: Option<String>,
     /// Timeouts and limits for the plans that this manager creates.
     pub config: OTAConfig,
-    pub(super) socket: PathBuf,
+    pub(super) connection: Connection,
 }
 
 /// How a created plan treats client sessions. The values are read from the plan, and can differ
@@ -84,7 +83,7 @@ impl OtaManager {
             binary_url: None,
             sha256: None,
             config,
-            socket: control_socket(),
+            connection: Connection::local(Selector::default()),
         }
     }
 
@@ -117,7 +116,7 @@ impl OtaManager {
             })),
             ..self.plan_request(scope)?
         };
-        let client = connect(&self.socket)?;
+        let client = self.connection.client()?;
         let cluster: aegis_updates_api::cluster::Cluster = client.cluster().await?;
         let active = cluster.live_plans.len();
         if active >= self.config.max_pending {

@@ -170,7 +170,7 @@ async fn activate(service: &MaintenanceService) -> Result<(), Box<dyn Error>> {
         (cutover.partition_required, cutover.in_flight),
         (false, in_flight)
     );
-    // The orchestrator ignores both of its path arguments.
+    // The environment selects the daemon.
     let orchestrator = UpdateOrchestrator::new("", "");
     assert_eq!(
         orchestrator.get_plan(&cutover.plan)?.status,
@@ -257,7 +257,7 @@ async fn roll(literals: &Literals<'_>) -> Result<(), Box<dyn Error>> {
 /// Runs a plan with the options that relax data protection. Its node already runs the release, so
 /// nothing restarts.
 async fn orchestrate(literals: &Literals<'_>) -> Result<(), Box<dyn Error>> {
-    // The orchestrator ignores both of its path arguments.
+    // The environment selects the daemon.
     let orchestrator = UpdateOrchestrator::new("", "")
         .accept_loss("vault")
         .skip_rehearsal();

@@ -3,7 +3,7 @@
 use std::error::Error;
 
 use aegis_updates::maintenance::ActivationScope;
-use aegis_updates::orchestrator::CONTROL_SOCKET_VARIABLE;
+use aegis_updates::orchestrator::{CONTROL_SOCKET_VARIABLE, UpdateOrchestrator};
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT};
@@ -11,6 +11,7 @@ use aegis_updates_testbed::support::wait::wait_until;
 use serde_json::{Value, json};
 use tokio::process::Command;
 
+use crate::lifecycle::connection;
 use crate::maintenance::create_maintenance_service;
 
 /// The environment variable with the plan that `child` reports on.
@@ -67,7 +68,7 @@ async fn library_report(cluster: &Cluster, plan: &str) -> Value {
 }
 
 /// Runs the CLI on `n1`, asserts that it succeeds, and returns its stdout.
-async fn run(cluster: &Cluster, command: &str) -> String {
+pub async fn run(cluster: &Cluster, command: &str) -> String {
     let arguments: Vec<_> = command.split(' ').collect();
     let output = stage::run_cli(cluster, "n1", &arguments).await;
     assert!(output.status.success(), "{command}: {output:?}");
@@ -79,7 +80,7 @@ async fn run_json(cluster: &Cluster, command: &str) -> Value {
 }
 
 /// Creates a plan for `n2`, which must become healthy within `verify`.
-async fn create_plan(cluster: &Cluster, recipe: &Recipe, verify: &str) {
+pub async fn create_plan(cluster: &Cluster, recipe: &Recipe, verify: &str) {
     let (release, url) = cluster.publish(recipe, &recipe.version).await.unwrap();
     let body = json!({
         "version": release.version, "binary_url": url, "sha256": release.sha256, "nodes": ["n2"],
@@ -208,4 +209,14 @@ async fn program_follows_the_failed_rollout_runbook() {
         "{runbook}"
     );
     assert_not_ready(&cluster, "p-2", 0).await;
+
+    let orchestrator = UpdateOrchestrator::connect(connection(&cluster, 0, &cluster.api.token));
+    let report = orchestrator.plan_report("p-2").await.unwrap();
+    assert!(
+        report.findings.iter().any(|it| it.node == "n2"),
+        "{report:?}"
+    );
+    let id = orchestrator.roll_back_plan("p-2").await.unwrap();
+    let ended = tokio::time::timeout(WAIT_TIMEOUT, orchestrator.wait_for_plan(&id)).await;
+    assert_eq!(ended.unwrap().unwrap_err().code, "plan_rolled_back");
 }

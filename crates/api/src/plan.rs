@@ -25,11 +25,12 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::{NodeName, PlanId, SnapshotId};
 use aegis_updates_core::fleet::observation::Outlook;
+use aegis_updates_core::plans::approval::{maintenance_statement, statement};
 use aegis_updates_core::plans::balancer_waits::BalancerWait;
 use aegis_updates_core::plans::cost::Cost;
 use aegis_updates_core::plans::data_policy::DataPolicy;
 use aegis_updates_core::plans::progress::{Progress, Step};
-use aegis_updates_core::plans::spec::{Binary, Kind};
+use aegis_updates_core::plans::spec::{Binary, Kind, Release};
 use aegis_updates_core::plans::strategy::Strategy;
 use aegis_updates_core::plans::{plan, progress, version};
 use aegis_updates_core::released_text;
@@ -272,6 +273,28 @@ impl Plan {
 }
 
 impl Plan {
+    /// Returns the release that the plan installs, or `None` if the plan has none.
+    pub fn release(&self) -> Option<Release> {
+        let version = self.version.as_ref()?.parse().ok()?;
+        Some(Release::plain(
+            version,
+            self.binary_url.clone()?,
+            self.sha256?,
+        ))
+    }
+
+    /// Returns the text that an approver signs. A client builds it from the plan that it reviewed,
+    /// so that a member cannot obtain a signature for another plan.
+    pub fn approval_statement(&self, cluster: &str) -> String {
+        let (id, revision, data) = (self.id, self.revision, self.data_policy.as_ref());
+        match self.release() {
+            Some(release) => statement(cluster, id, revision, &release, data),
+            None => {
+                maintenance_statement(cluster, id, revision, self.kind, &self.strategy.hooks, data)
+            }
+        }
+    }
+
     /// Returns true if this is a drain whose node is out of rotation and not yet due back. The plan
     /// stays active during the maintenance, so callers wait for this instead of for its end.
     pub fn is_drained(&self) -> bool {

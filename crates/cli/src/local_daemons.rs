@@ -1,23 +1,18 @@
 //! Finds the control sockets to use on a host that runs several daemons.
-//!
-//! Membership is read from each daemon's files, not from its API, so that a stopped daemon counts
-//! too. Otherwise, a command meant for a stopped cluster would go to another cluster on the host.
 
-use std::io;
 use std::path::{Path, PathBuf};
 
+use aegis_updates_host::installation::daemons::{
+    DEFAULT_SOCKET, Daemon, Identity, list_configs, read_daemon,
+};
 use aegis_updates_host::storage::files;
-use anyhow::{Context as _, anyhow, bail};
-use serde::Deserialize;
+use anyhow::bail;
 
 use crate::args::{DEFAULT_CONFIG, Verb};
 use crate::commands::cache::{self, CacheVerb};
 use crate::commands::cluster::{self, ClusterVerb};
 use crate::commands::journal::{self, JournalVerb};
 use crate::commands::release::{self, ArchiveVerb, ReleaseVerb};
-
-const DEFAULT_SOCKET: &str = "/run/aegis-updates/control.sock";
-const DEFAULT_DATA_DIR: &str = "/var/lib/aegis-updates";
 
 /// The daemon that a command needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,30 +39,6 @@ impl Target {
             _ => Self::AnyMember,
         }
     }
-}
-
-/// The part of a daemon's configuration that locates its files.
-#[derive(Deserialize)]
-struct Config {
-    node: Option<NodePaths>,
-}
-
-#[derive(Deserialize)]
-struct NodePaths {
-    data_dir: Option<PathBuf>,
-    control_socket: Option<PathBuf>,
-}
-
-/// The part of a daemon's `member.json` that identifies it.
-#[derive(Deserialize)]
-struct Identity {
-    cluster: String,
-    node: String,
-}
-
-struct Daemon {
-    socket: PathBuf,
-    identity: Identity,
 }
 
 /// Returns the control sockets to try, in order. If the choice would be a guess, returns an error
@@ -121,43 +92,6 @@ pub fn suggest_configs(path: &Path) -> String {
     format!("\n  help: choose one of this host's daemons:{flags}")
 }
 
-fn list_configs(directory: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
-    entries
-        .map(|entry| entry.path())
-        .filter(|path| path.extension().is_some_and(|it| it == "toml"))
-        .collect()
-}
-
-/// Returns `None` if the file configures no daemon, or if its daemon has not joined a cluster.
-fn read_daemon(config: &Path, default_socket: &Path) -> anyhow::Result<Option<Daemon>> {
-    let Some(text) = read_if_present(config)? else {
-        return Ok(None);
-    };
-    // The parser's own error quotes the file, which can contain secrets.
-    let malformed = |path: &Path| anyhow!("failed to parse {}", path.display());
-    let Config { node: Some(node) } = toml::from_str(&text).map_err(|_| malformed(config))? else {
-        return Ok(None);
-    };
-    let data_dir = node.data_dir.unwrap_or_else(|| DEFAULT_DATA_DIR.into());
-    let member_file = data_dir.join("member.json");
-    let Some(text) = read_if_present(&member_file)? else {
-        return Ok(None);
-    };
-    Ok(Some(Daemon {
-        socket: node.control_socket.unwrap_or_else(|| default_socket.into()),
-        identity: serde_json::from_str(&text).map_err(|_| malformed(&member_file))?,
-    }))
-}
-
-fn read_if_present(path: &Path) -> anyhow::Result<Option<String>> {
-    match files::read_settings(path) {
-        Ok(text) => Ok(Some(text)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error).with_context(|| format!("failed to read {}", path.display())),
-    }
-}
-
 fn find_ambiguity(daemons: &[Daemon], target: Target) -> Option<&'static str> {
     let (first, others) = daemons.split_first()?;
     if others
@@ -179,13 +113,17 @@ fn describe_choices(reason: &str, daemons: &[Daemon]) -> String {
     let mut lines = vec![format!(
         "cannot choose among this host's daemons: {reason}\n  help: {help}"
     )];
-    lines.extend(daemons.iter().map(|Daemon { socket, identity }| {
-        let Identity { cluster, node } = identity;
-        format!(
-            "    --endpoint unix:{}  # {node} in cluster {cluster}",
-            socket.display()
-        )
-    }));
+    lines.extend(daemons.iter().map(
+        |Daemon {
+             socket, identity, ..
+         }| {
+            let Identity { cluster, node } = identity;
+            format!(
+                "    --endpoint unix:{}  # {node} in cluster {cluster}",
+                socket.display()
+            )
+        },
+    ));
     lines.join("\n")
 }
 

@@ -7,6 +7,15 @@
 //!
 //! A `Verb` is a parsed subcommand, and `Exit::Reached` means success. `term::data` prints to
 //! standard output and `note!` to standard error.
+//!
+//! ```
+//! use aegis_updates::cli::Cli;
+//! use aegis_updates::daemon::command;
+//!
+//! async fn run_command_line() -> std::process::ExitCode {
+//!     command::run(Cli::read()).await.into()
+//! }
+//! ```
 
 mod bootstrap;
 mod compat;

@@ -3,6 +3,7 @@
 
 mod later_changes;
 pub mod layout;
+mod library;
 
 use std::process::Stdio;
 

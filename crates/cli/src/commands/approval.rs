@@ -10,7 +10,6 @@ use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{Approve, PlanRef, PlanResponse, PlanWriteResponse};
 use aegis_updates_api::summary::Summary;
-use aegis_updates_core::plans::approval::{maintenance_statement, statement};
 use aegis_updates_core::plans::spec::Release;
 use aegis_updates_host::trust::keys;
 use tokio::time::sleep;
@@ -27,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub async fn approve(session: &Session, id: &str, key: &Path) -> CommandResult {
     let PlanResponse { plan, .. } = session.client.plan(id).await?;
     let Cluster { cluster, .. } = session.client.cluster().await?;
-    let release = release(&plan);
+    let release = plan.release();
     if release.is_none() && plan.approvals_needed == 0 {
         return Err(Failure::usage(format!("plan {id} does not need approval")));
     }
@@ -71,23 +70,7 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> CommandResult {
     print_risks(&plan);
     confirm::yes_no(session, "Approve this plan?")?;
     // The signature covers the revision, so an edit of the plan invalidates it.
-    let message = match &release {
-        Some(release) => statement(
-            &cluster,
-            plan.id,
-            plan.revision,
-            release,
-            plan.data_policy.as_ref(),
-        ),
-        None => maintenance_statement(
-            &cluster,
-            plan.id,
-            plan.revision,
-            plan.kind,
-            &plan.strategy.hooks,
-            plan.data_policy.as_ref(),
-        ),
-    };
+    let message = plan.approval_statement(&cluster);
     let signature = keys::signature(key, message.as_bytes());
     let body = Approve {
         revision: plan.revision,
@@ -127,16 +110,6 @@ fn print_risks(plan: &Plan) {
     if !plan.approved_by.is_empty() {
         note!("  approved by {}", plan.approved_by.join(" and "));
     }
-}
-
-/// Returns the release that the plan installs, or `None` if the plan has none.
-fn release(plan: &Plan) -> Option<Release> {
-    let version = plan.version.as_ref()?.parse().ok()?;
-    Some(Release::plain(
-        version,
-        plan.binary_url.clone()?,
-        plan.sha256?,
-    ))
 }
 
 /// Waits until the plan has its approvals. `refused` is the server's response to the attempt to

@@ -49,6 +49,17 @@ pub struct Generation {
 }
 
 impl NodeName {
+    /// Converts `text` to a valid node name: at most 63 lowercase letters, digits and hyphens.
+    /// The result is empty if `text` has no ASCII letter or digit.
+    pub fn normalize(text: &str) -> String {
+        let is_invalid = |character: char| !character.is_ascii_alphanumeric();
+        let text = text.to_ascii_lowercase().replace(is_invalid, "-");
+        text.trim_matches('-')
+            .chars()
+            .take(NAME_LENGTH_MAX)
+            .collect()
+    }
+
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_host::adapter::aegis::command_line::CommandLine;
 use aegis_updates_host::storage::files;
 use anyhow::bail;
@@ -55,7 +56,7 @@ pub(super) fn assign(
         if is_alone {
             let name = options.name.as_ref().or(own_name.as_ref());
             return (
-                node_name(name.unwrap_or(&host_name)),
+                NodeName::normalize(name.unwrap_or(&host_name)),
                 options.config.clone(),
             );
         }
@@ -65,7 +66,7 @@ pub(super) fn assign(
             .clone()
             .filter(|name| is_unique(own_name, &own_names) && path(name) != options.config)
             .filter(|name| !is_taken(name))
-            .unwrap_or_else(|| node_name(&format!("{host_name}-{port}")));
+            .unwrap_or_else(|| NodeName::normalize(&format!("{host_name}-{port}")));
         (name.clone(), path(&name))
     });
     let assigned: Vec<_> = assigned.collect();
@@ -103,20 +104,13 @@ fn own_name(arguments: &[String]) -> Option<String> {
     [line.node_id, line.node_name]
         .into_iter()
         .flatten()
-        .map(|name| node_name(&name))
+        .map(|name| NodeName::normalize(&name))
         .find(|name| !name.is_empty())
 }
 
 fn host_name() -> Option<String> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
     Some(name.trim().split('.').next()?.to_owned())
-}
-
-/// Converts `text` to a valid node name: at most 63 lowercase letters, digits and hyphens.
-fn node_name(text: &str) -> String {
-    let is_invalid = |character: char| !character.is_ascii_alphanumeric();
-    let text = text.to_ascii_lowercase().replace(is_invalid, "-");
-    text.trim_matches('-').chars().take(63).collect()
 }
 
 #[cfg(test)]

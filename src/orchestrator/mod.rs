@@ -1,15 +1,37 @@
-//! Creates, executes and reads update plans. A plan is one rolling update of a set of database
+//! Creates, controls and reads update plans. A plan is one rolling update of a set of database
 //! nodes.
 //!
-//! [`UpdateOrchestrator`] is a client of the local daemon's control socket. The daemons run the
-//! plan, so it continues if the calling program exits.
+//! [`UpdateOrchestrator`] is a client of a local daemon, or of any member through a [`Connection`].
+//! The daemons run the plan, so it continues if the calling program exits.
+//!
+//! ```
+//! use aegis_updates::orchestrator::{ClusterNode, Error, UpdateOrchestrator};
+//!
+//! async fn update(url: &str, sha256: &str, nodes: Vec<ClusterNode>) -> Result<(), Error> {
+//!     let orchestrator = UpdateOrchestrator::new("/usr/local/bin/aegis-server", "/var/lib/aegis");
+//!     let plan = orchestrator.create_plan("0.3.0", url, sha256, nodes)?;
+//!     let outcome = orchestrator.execute_plan(&plan.id).await;
+//!     for finding in orchestrator.plan_report(&plan.id).await?.findings {
+//!         println!("{}: {}", finding.node, finding.message);
+//!     }
+//!     outcome
+//! }
+//!
+//! async fn finish_paused(orchestrator: &UpdateOrchestrator, id: &str) -> Result<(), Error> {
+//!     orchestrator.resume_plan(id).await?;
+//!     orchestrator.wait_for_plan(id).await
+//! }
+//! ```
+
+mod lifecycle;
+mod nodes;
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use aegis_updates_api::client;
-use aegis_updates_api::client::{Client, Endpoint, Settings};
+use aegis_updates_api::client::{Client, UnreachableCause};
 use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{
     CreatePlan, Execute, PlanRef, PlanResponse, PlanWriteResponse, RollBack,
@@ -17,33 +39,36 @@ use aegis_updates_api::plans::{
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::plans::spec::Kind;
 use aegis_updates_core::plans::version;
-use serde::de::DeserializeOwned;
+
+pub use self::lifecycle::{Finding, PlanReport};
+pub use crate::connection::Connection;
+use crate::connection::Selector;
 
 /// The environment variable that overrides the path of the daemon's control socket.
 pub const CONTROL_SOCKET_VARIABLE: &str = "AEGIS_UPDATES_CONTROL_SOCKET";
-const DEFAULT_CONTROL_SOCKET: &str = "/run/aegis-updates/control.sock";
-/// The timeout of one request. It is longer than a leader election, so a request survives one.
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Creates and executes update plans on the cluster that this host belongs to.
+/// Creates and controls the update plans of one cluster.
 #[derive(Debug, Clone)]
 pub struct UpdateOrchestrator {
-    socket: PathBuf,
+    connection: Connection,
     /// The database's data models whose loss the caller accepts.
     accept_loss: Vec<String>,
     /// Whether to skip the trial run of the binary on a copy of the data.
     skip_rehearsal: bool,
 }
 
-/// A node to update. Only `node_id` is used, because the daemons discover the rest.
+/// A node to update.
+///
+/// If `node_id` is the name of a node in the cluster, the other fields are ignored. Otherwise the
+/// node is matched by `name` or `address`, which must not contradict each other.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterNode {
     /// The node's name in the cluster, as `aegis-updates status` shows it.
     pub node_id: String,
-    /// A display name. Ignored.
+    /// The database's name, converted as `adopt` does: `My_DB` matches `my-db`. May be empty.
     pub name: String,
-    /// The database's address. Ignored.
+    /// The database's address, such as `http://127.0.0.1:9090`. May be empty.
     pub address: String,
     /// Ignored. The daemons determine the leader from Raft.
     pub is_leader: bool,
@@ -71,9 +96,9 @@ pub use aegis_updates_api::plan::PlanStatus as UpdateStatus;
 
 /// An error from the daemon or from the library's own validation.
 ///
-/// Every call to the daemon can fail with `no_daemon` if the control socket is missing or the
-/// daemon does not respond. A write can also fail with `outcome_unknown`, which means that it may
-/// have been applied.
+/// Every call to the daemon can fail with `no_daemon` if no local daemon can be selected, its control
+/// socket is missing or the daemon does not respond. A write can also fail with `outcome_unknown`,
+/// which means that it may have been applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Error {
     /// A stable `snake_case` code: one of the HTTP API's, or one that the method documents.
@@ -85,11 +110,21 @@ pub struct Error {
 impl UpdateOrchestrator {
     /// Creates a client of the local daemon, without connecting to it.
     ///
-    /// Both arguments are ignored, because each daemon reads these paths from its own
-    /// configuration.
-    pub fn new(_binary: impl Into<PathBuf>, _data_dir: impl Into<PathBuf>) -> Self {
+    /// If [`CONTROL_SOCKET_VARIABLE`] is set or `/run/aegis-updates/control.sock` exists, both
+    /// arguments are ignored. Otherwise they select the daemon in `/etc/aegis-updates` whose database
+    /// has this binary and this data directory. An empty path matches every database. If no daemon
+    /// matches, or those of several clusters do, requests fail with `no_daemon` and list the choices.
+    pub fn new(binary: impl Into<PathBuf>, data_dir: impl Into<PathBuf>) -> Self {
+        Self::connect(Connection::local(Selector {
+            binary: binary.into(),
+            data_dir: data_dir.into(),
+        }))
+    }
+
+    /// Creates a client of any member. The first request opens the connection.
+    pub const fn connect(connection: Connection) -> Self {
         Self {
-            socket: control_socket(),
+            connection,
             accept_loss: Vec::new(),
             skip_rehearsal: false,
         }
@@ -118,7 +153,8 @@ impl UpdateOrchestrator {
     ///
     /// Returns `malformed_sha256`, `malformed_version` or `empty_nodes` without contacting the
     /// daemon if an argument is invalid. Returns the daemon's error if it rejects the plan, for
-    /// example because the URL is not allowed.
+    /// example because the URL is not allowed. Returns `ambiguous_node` if the fields of a
+    /// [`ClusterNode`] match several nodes or contradict each other.
     pub fn create_plan(
         &self,
         version: &str,
@@ -131,13 +167,14 @@ impl UpdateOrchestrator {
             .map_err(|error| Error::new("malformed_sha256", error.to_string()))?;
         version::parse_requested(version)
             .map_err(|error| Error::new("malformed_version", error.to_string()))?;
-        let names: Vec<String> = nodes.into_iter().map(|node| node.node_id).collect();
-        if names.is_empty() {
+        if nodes.is_empty() {
             return Err(Error::new(
                 "empty_nodes",
                 "the list of nodes is empty".to_owned(),
             ));
         }
+        let names =
+            self.call_blocking(|client| async move { nodes::resolve(&client, &nodes).await })?;
         let body = CreatePlan {
             version: Some(version.to_owned()),
             binary_url: Some(binary_url.to_owned()),
@@ -175,15 +212,26 @@ impl UpdateOrchestrator {
 
     /// Starts a rollback plan for these nodes of a finished plan, and waits until it completes.
     pub(crate) async fn roll_back(&self, id: &str, nodes: &[ClusterNode]) -> Result<(), Error> {
-        let names = nodes.iter().map(|node| node.node_id.clone());
+        let client = self.client()?;
+        let names = nodes::resolve(&client, nodes).await?;
+        let rollback = self.start_rollback(&client, id, Some(names)).await?;
+        wait_for_completion(&client, &rollback).await
+    }
+
+    /// Returns the ID of the plan that performs the rollback.
+    async fn start_rollback(
+        &self,
+        client: &Client,
+        id: &str,
+        nodes: Option<Vec<String>>,
+    ) -> Result<String, Error> {
         let body = RollBack {
-            nodes: Some(names.collect()),
+            nodes,
             accept_loss: self.accept_loss.clone(),
             skip_rehearsal: self.skip_rehearsal,
         };
-        let client = self.client()?;
         let started: PlanWriteResponse = client.roll_back_plan(id, &body).await?;
-        wait_for_completion(&client, &started.plan.id().to_string()).await
+        Ok(started.plan.id().to_string())
     }
 
     /// Returns the current state of a plan.
@@ -199,25 +247,26 @@ impl UpdateOrchestrator {
         Ok(response.plan.into())
     }
 
-    fn client(&self) -> Result<Client, Error> {
-        connect(&self.socket)
+    pub(crate) fn client(&self) -> Result<Client, Error> {
+        self.connection.client()
     }
 
     /// Runs one request to completion. It uses a separate thread and runtime, because `block_on`
     /// panics if the caller is already inside a runtime.
-    fn call_blocking<T, F, Fut>(&self, call: F) -> Result<T, Error>
+    fn call_blocking<T, E, F, Fut>(&self, call: F) -> Result<T, Error>
     where
-        T: DeserializeOwned + Send,
+        T: Send,
+        E: Into<Error>,
         F: FnOnce(Client) -> Fut + Send,
-        Fut: Future<Output = Result<T, client::Error>>,
+        Fut: Future<Output = Result<T, E>>,
     {
         let client = self.client()?;
-        let work = move || {
+        let work = move || -> Result<T, Error> {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build();
             let runtime = runtime.map_err(|error| Error::new("internal", error.to_string()))?;
-            runtime.block_on(call(client)).map_err(Error::from)
+            runtime.block_on(call(client)).map_err(Into::into)
         };
         std::thread::scope(|scope| scope.spawn(work).join()).unwrap_or_else(|_| {
             Err(Error::new(
@@ -228,30 +277,6 @@ impl UpdateOrchestrator {
     }
 }
 
-/// Returns the path of the local daemon's control socket.
-pub(crate) fn control_socket() -> PathBuf {
-    let configured = std::env::var_os(CONTROL_SOCKET_VARIABLE).map(PathBuf::from);
-    configured.unwrap_or_else(|| PathBuf::from(DEFAULT_CONTROL_SOCKET))
-}
-
-/// Creates a client for the control socket, or returns `no_daemon` if the socket does not exist.
-pub(crate) fn connect(socket: &Path) -> Result<Client, Error> {
-    if !socket.exists() {
-        let detail = format!(
-            "the control socket {} does not exist; check that the aegis-updates daemon is running",
-            socket.display()
-        );
-        return Err(Error::new("no_daemon", detail));
-    }
-    let endpoints = vec![Endpoint::ControlSocket(socket.to_owned())];
-    let settings = Settings {
-        endpoints,
-        timeout: CALL_TIMEOUT,
-        ..Settings::default()
-    };
-    Client::new(settings).map_err(Error::from)
-}
-
 /// Polls a plan until it ends or pauses. Succeeds only if the plan completes.
 async fn wait_for_completion(client: &Client, id: &str) -> Result<(), Error> {
     loop {
@@ -259,6 +284,7 @@ async fn wait_for_completion(client: &Client, id: &str) -> Result<(), Error> {
         let failure = match plan.status {
             PlanStatus::Completed => return Ok(()),
             PlanStatus::Pending | PlanStatus::InProgress | PlanStatus::RollingBack => None,
+            PlanStatus::Paused if plan.cancelling => None,
             PlanStatus::Paused => Some("plan_paused"),
             PlanStatus::Failed => Some("plan_failed"),
             PlanStatus::RolledBack => Some("plan_rolled_back"),
@@ -311,10 +337,17 @@ impl From<client::Error> for Error {
             client::Error::Setting { .. } => "internal",
             client::Error::NotUnderstood { .. } => "not_understood",
         };
-        Self {
-            code: code.to_owned(),
-            detail: error.to_string(),
-        }
+        let detail = match &error {
+            client::Error::Refused(refused) if !refused.body.remedy.is_empty() => {
+                format!("{}; {}", refused.body.error, refused.body.remedy)
+            }
+            client::Error::Unreachable {
+                cause: UnreachableCause::SocketAccessDenied,
+                ..
+            } => format!("{error}; run as root, or use `Connection::member` with a token"),
+            _ => error.to_string(),
+        };
+        Self::new(code, detail)
     }
 }
 

@@ -1,0 +1,132 @@
+//! Chooses the member that the library contacts, and creates the API client for it.
+
+mod selection;
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use aegis_updates_api::client::{Client, Endpoint, Settings};
+use aegis_updates_core::base::address::redact_url;
+use aegis_updates_host::installation::daemons::DEFAULT_SOCKET;
+
+pub(crate) use self::selection::Selector;
+use crate::orchestrator::{CONTROL_SOCKET_VARIABLE, Error};
+
+const CONFIG_DIRECTORY: &str = "/etc/aegis-updates";
+/// The timeout of one request. It is longer than a leader election, so a request survives one.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The address and credentials of one member. Any member accepts any request.
+///
+/// ```
+/// use aegis_updates::orchestrator::{Connection, UpdateOrchestrator};
+///
+/// fn connect(token: &str, ca_pem: &[u8]) -> Result<UpdateOrchestrator, Box<dyn std::error::Error>> {
+///     let connection = Connection::member("https://db1:7460", token, Some(ca_pem))?;
+///     Ok(UpdateOrchestrator::connect(connection))
+/// }
+/// ```
+#[derive(Clone)]
+pub struct Connection(Target);
+
+#[derive(Clone)]
+enum Target {
+    Local {
+        selector: Selector,
+        /// Set only once, because plan IDs such as `p-1` also exist in the host's other clusters.
+        socket: Arc<OnceLock<PathBuf>>,
+    },
+    Member(Settings),
+}
+
+impl Connection {
+    /// Describes the member whose HTTP API is at `url`, without contacting it.
+    ///
+    /// `token` comes from `aegis-updates token create`, and its role limits the calls that succeed.
+    /// `ca_pem` is the CA certificate to trust for HTTPS instead of the system's trust store.
+    ///
+    /// # Errors
+    ///
+    /// Returns `malformed_connection` if `url` is not an HTTP or HTTPS URL, if the token is empty or
+    /// has invalid characters, or if the certificate is invalid.
+    pub fn member(url: &str, token: &str, ca_pem: Option<&[u8]>) -> Result<Self, Error> {
+        let malformed = |detail| Error::new("malformed_connection", detail);
+        if !url.starts_with("http://") && !url.starts_with("https://") {
+            return Err(malformed(format!(
+                "invalid member URL `{}`: expected http://HOST:PORT or https://HOST:PORT",
+                redact_url(url)
+            )));
+        }
+        // A token that was read from a file ends with a newline.
+        let token = token.trim();
+        if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(malformed(
+                "the token is empty or has invalid characters".to_owned(),
+            ));
+        }
+        let connection = Self(Target::Member(Settings {
+            token: Some(token.to_owned()),
+            authority: ca_pem.map(<[u8]>::to_vec),
+            ..settings_for(Endpoint::Url(url.to_owned()))
+        }));
+        connection
+            .client()
+            .map_err(|error| malformed(error.detail))?;
+        Ok(connection)
+    }
+
+    /// Describes a daemon on this host. Unless the environment names it, the first request selects it.
+    pub(crate) fn local(selector: Selector) -> Self {
+        let configured = std::env::var_os(CONTROL_SOCKET_VARIABLE).map(PathBuf::from);
+        let socket = Arc::new(configured.map_or_else(OnceLock::new, OnceLock::from));
+        Self(Target::Local { selector, socket })
+    }
+
+    pub(crate) fn client(&self) -> Result<Client, Error> {
+        let settings = match &self.0 {
+            Target::Member(settings) => settings.clone(),
+            Target::Local { selector, socket } => {
+                settings_for(Endpoint::ControlSocket(find_socket(selector, socket)?))
+            }
+        };
+        Ok(Client::new(settings)?)
+    }
+}
+
+/// Returns the selected socket, or `no_daemon` if there is none or it does not exist.
+fn find_socket(selector: &Selector, selected: &OnceLock<PathBuf>) -> Result<PathBuf, Error> {
+    let socket = match selected.get() {
+        Some(socket) => socket.clone(),
+        None => selector.select(Path::new(CONFIG_DIRECTORY), Path::new(DEFAULT_SOCKET))?,
+    };
+    if !socket.exists() {
+        let detail = format!(
+            "the control socket {} does not exist; check that the aegis-updates daemon is running, \
+             and that this user can access its files",
+            socket.display()
+        );
+        return Err(Error::new("no_daemon", detail));
+    }
+    Ok(selected.get_or_init(|| socket).clone())
+}
+
+fn settings_for(endpoint: Endpoint) -> Settings {
+    Settings {
+        endpoints: vec![endpoint],
+        timeout: CALL_TIMEOUT,
+        ..Settings::default()
+    }
+}
+
+/// Omits the token.
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let target: &dyn fmt::Debug = match &self.0 {
+            Target::Local { socket, .. } => socket,
+            Target::Member(settings) => &settings.endpoints,
+        };
+        f.debug_tuple("Connection").field(target).finish()
+    }
+}
