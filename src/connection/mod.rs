@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aegis_updates_api::client::{Client, Endpoint, Settings};
-use aegis_updates_core::base::address::redact_url;
+use aegis_updates_core::base::address::{host_and_port, redact_url};
 use aegis_updates_host::installation::daemons::DEFAULT_SOCKET;
 
 pub(crate) use self::selection::Selector;
@@ -46,17 +46,24 @@ impl Connection {
     ///
     /// `token` comes from `aegis-updates token create`, and its role limits the calls that succeed.
     /// `ca_pem` is the CA certificate to trust for HTTPS instead of the system's trust store.
+    /// An `http://` URL sends the token unencrypted.
     ///
     /// # Errors
     ///
     /// Returns `malformed_connection` if `url` is not an HTTP or HTTPS URL, if the token is empty or
-    /// has invalid characters, or if the certificate is invalid.
+    /// has invalid characters, or if the certificate is invalid or comes with an `http://` URL.
     pub fn member(url: &str, token: &str, ca_pem: Option<&[u8]>) -> Result<Self, Error> {
         let malformed = |detail| Error::new("malformed_connection", detail);
-        if !url.starts_with("http://") && !url.starts_with("https://") {
+        if !is_member_url(url) {
             return Err(malformed(format!(
-                "invalid member URL `{}`: expected http://HOST:PORT or https://HOST:PORT",
+                "invalid member URL `{}`: expected http://HOST:PORT or https://HOST:PORT, \
+                 without credentials or a query",
                 redact_url(url)
+            )));
+        }
+        if ca_pem.is_some() && !url.starts_with("https://") {
+            return Err(malformed(format!(
+                "{url} would ignore the CA certificate and send the token unencrypted; use https://"
             )));
         }
         // A token that was read from a file ends with a newline.
@@ -93,6 +100,21 @@ impl Connection {
         };
         Ok(Client::new(settings)?)
     }
+}
+
+/// Returns whether the client can append a route to `url` and print it. Without a host, the route's
+/// first segment would become the host, and receive the token.
+fn is_member_url(url: &str) -> bool {
+    let address = host_and_port(url);
+    let has_valid_address = match address.rsplit_once(':') {
+        Some((host, port)) if !address.ends_with(']') => {
+            !host.is_empty() && port.parse::<u16>().is_ok()
+        }
+        _ => !address.is_empty(),
+    };
+    (url.starts_with("http://") || url.starts_with("https://"))
+        && has_valid_address
+        && !url.contains(|it: char| it.is_whitespace() || "@?#\\".contains(it))
 }
 
 /// Returns the selected socket, or `no_daemon` if there is none or it does not exist.

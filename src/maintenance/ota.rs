@@ -1,5 +1,5 @@
 //! `OtaManager` (over-the-air updates) rolls a release out to one scope at a time. For each scope
-//! it asks the local daemon to create a plan.
+//! it asks a daemon to create a plan.
 
 use std::time::Duration;
 

@@ -106,7 +106,8 @@ impl UpdateOrchestrator {
         Ok(())
     }
 
-    /// Pauses a plan. A node that is already restarting finishes its update.
+    /// Pauses a plan. A node that is already restarting finishes its update. A hard fork that is
+    /// restarting its nodes rolls back instead.
     ///
     /// # Errors
     ///
@@ -142,7 +143,32 @@ impl UpdateOrchestrator {
         Ok(())
     }
 
-    /// Cancels a plan without rolling it back. It ends once no node is in progress.
+    /// Schedules another attempt for a failed or skipped node, named as in [`Finding::node`]. A
+    /// paused plan stays paused until it is resumed.
+    ///
+    /// # Errors
+    ///
+    /// Returns `wrong_node_status` if the node has another status, or `wrong_status` if the plan is
+    /// pending, is rolling back or has ended.
+    pub async fn retry_node(&self, id: &str, node: &str) -> Result<(), Error> {
+        self.client()?.retry_node(id, node).await?;
+        Ok(())
+    }
+
+    /// Lets a plan continue without a node, named as in [`Finding::node`]. A paused plan stays paused
+    /// until it is resumed. An update that skips a node ends as `Failed`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `wrong_node_status` if the node cannot be skipped, or `wrong_status` if the plan is
+    /// pending or has ended.
+    pub async fn skip_node(&self, id: &str, node: &str) -> Result<(), Error> {
+        self.client()?.skip_node(id, node).await?;
+        Ok(())
+    }
+
+    /// Cancels a plan without rolling it back. It ends once no node is in progress. A hard fork that
+    /// is restarting its nodes rolls back instead.
     ///
     /// # Errors
     ///
@@ -154,8 +180,8 @@ impl UpdateOrchestrator {
 
     /// Starts to roll back a whole plan, and returns the ID to pass to [`Self::wait_for_plan`].
     ///
-    /// An active plan keeps its ID and ends as `RolledBack`. A plan that has ended gets a new
-    /// rollback plan, which ends as `Completed`.
+    /// An active plan keeps its ID and ends as `RolledBack`, which the wait reports as
+    /// `plan_rolled_back`. A plan that has ended gets a new rollback plan, which ends as `Completed`.
     ///
     /// # Errors
     ///
@@ -164,12 +190,12 @@ impl UpdateOrchestrator {
         self.start_rollback(&self.client()?, id, None).await
     }
 
-    /// Waits until a plan ends or pauses. This does not start a pending plan.
+    /// Waits until a plan ends or pauses. The wait continues while the cluster has no quorum.
     ///
     /// # Errors
     ///
     /// Returns `plan_failed`, `plan_rolled_back`, `plan_cancelled` or `plan_paused` if the plan does
-    /// not complete.
+    /// not complete, and `wrong_status` if it has not started.
     pub async fn wait_for_plan(&self, id: &str) -> Result<(), Error> {
         wait_for_completion(&self.client()?, id).await
     }

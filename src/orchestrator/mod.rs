@@ -280,10 +280,16 @@ impl UpdateOrchestrator {
 /// Polls a plan until it ends or pauses. Succeeds only if the plan completes.
 async fn wait_for_completion(client: &Client, id: &str) -> Result<(), Error> {
     loop {
-        let PlanResponse { plan, .. } = client.plan_status(id).await?;
+        let PlanResponse { plan, stale_ms } = client.plan_status(id).await?;
         let failure = match plan.status {
             PlanStatus::Completed => return Ok(()),
-            PlanStatus::Pending | PlanStatus::InProgress | PlanStatus::RollingBack => None,
+            // A member without a leader may have missed the plan's start or resumption.
+            PlanStatus::Pending | PlanStatus::Paused if stale_ms.is_some() => None,
+            PlanStatus::Pending => {
+                let detail = format!("plan {id} has not started; call `execute_plan`");
+                return Err(Error::new("wrong_status", detail));
+            }
+            PlanStatus::InProgress | PlanStatus::RollingBack => None,
             PlanStatus::Paused if plan.cancelling => None,
             PlanStatus::Paused => Some("plan_paused"),
             PlanStatus::Failed => Some("plan_failed"),

@@ -30,16 +30,26 @@ async fn set_waits(cluster: &Cluster, plan: &str, soak: &str) {
 
 #[test]
 fn connection_rejects_bad_arguments_and_hides_its_token() {
-    let url = "http://db1.invalid:7460";
+    let url = "https://db1.invalid:7460";
     for (url, token, ca_pem) in [
         ("db1.invalid:7460", "secret", None),
+        ("http://", "secret", None),
+        ("http://:7460", "secret", None),
+        ("http://db1.invalid:74600", "secret", None),
+        ("http://ci:secret@db1.invalid:7460", "secret", None),
+        ("http://db1.invalid:7460/?token=secret", "secret", None),
         (url, "\n", None),
         (url, "two\nlines", None),
         (url, "secret", Some(b"not a certificate".as_slice())),
     ] {
         let error = Connection::member(url, token, ca_pem).unwrap_err();
         assert_eq!(error.code, "malformed_connection");
+        assert!(!error.detail.contains("secret"), "{error}");
     }
+    let url = "http://db1.invalid:7460";
+    let error = Connection::member(url, "secret", Some(b"any".as_slice())).unwrap_err();
+    assert!(error.detail.contains("unencrypted"), "{error}");
+    Connection::member("http://[::1]/", "secret", None).unwrap();
     let connection = Connection::member(url, "secret\n", None).unwrap();
     assert!(!format!("{connection:?}").contains("secret"));
 }
@@ -67,6 +77,8 @@ async fn plans_are_cancelled_approved_paused_and_resumed() -> Result<(), Box<dyn
         approver.cancel_plan("p-1").await.unwrap_err().code,
         "forbidden"
     );
+    let pending = timeout(WAIT_TIMEOUT, operator.wait_for_plan("p-1")).await?;
+    assert_eq!(pending.unwrap_err().code, "wrong_status");
     operator.cancel_plan("p-1").await?;
     assert_eq!(
         operator.wait_for_plan("p-1").await.unwrap_err().code,
@@ -108,6 +120,10 @@ async fn plans_are_cancelled_approved_paused_and_resumed() -> Result<(), Box<dyn
     let (executed, ()) = tokio::join!(operator.execute_plan(&id), pause);
     assert_eq!(executed.unwrap_err().code, "plan_paused");
     assert!(operator.plan_report(&id).await?.detail.is_some());
+    let rejected = operator.retry_node(&id, "n2").await;
+    assert_eq!(rejected.unwrap_err().code, "wrong_node_status");
+    let rejected = operator.skip_node(&id, "n1").await;
+    assert_eq!(rejected.unwrap_err().code, "not_in_plan");
     let service = create_maintenance_service()?.with_connection(connection(&cluster, 2, &token));
     assert_eq!(service.upgrade_status().await?.active_upgrades.len(), 1);
 
