@@ -12,6 +12,7 @@ use aegis_updates_core::data::copy::CopyId;
 use aegis_updates_core::data::expiry::REPLACED_KEPT_MS;
 use aegis_updates_core::data::procedure;
 use aegis_updates_core::data::reasons::{Finding, Hold};
+use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::DataTask;
 use aegis_updates_core::plans::data_policy::DataPolicy;
 use aegis_updates_testbed::simulation::config::{WorldConfig, fixed_config};
@@ -186,6 +187,48 @@ fn restore_that_would_restore_nothing_is_refused() {
             assert!(matches!(hold, Hold::NothingToRestore { .. }), "{hold}");
         });
     }
+}
+
+#[test]
+fn only_the_verified_binary_turns_the_checks_off() {
+    for is_countable in [true, false] {
+        let config = DataConfig {
+            is_countable,
+            ..with_release(Conduct {
+                lacks_routes: true,
+                ..Conduct::default()
+            })
+        };
+        with_host(config, |host| {
+            host.host.model.running = None;
+            let refusal = complete(procedure::rehearse(host, &update_to("new"))).err();
+            let expected = is_countable.then_some(Hold::NotRehearsed(Unknown::NotCountable));
+            assert_eq!(refusal, expected);
+            assert_eq!(host.host.data.records.is_uncountable, !is_countable);
+        });
+    }
+}
+
+#[test]
+fn counted_database_without_routes_needs_one_skipped_rehearsal() {
+    let (mut task, mut reading) = (update_to("good"), None);
+    with_host(DataConfig::default(), |host| {
+        run(host, &task);
+        reading = host.host.data.records.last_reading.take();
+    });
+    let config = DataConfig {
+        is_countable: false,
+        ..DataConfig::default()
+    };
+    with_host(config, |host| {
+        host.host.data.records.last_reading = reading;
+        let refusal = complete(procedure::rehearse(host, &task)).unwrap_err();
+        assert_eq!(refusal, Hold::NotRehearsed(Unknown::NotCountable));
+        task.policy.skip_rehearsal = true;
+        run(host, &task);
+        let prepared = complete(procedure::rehearse(host, &update_to("new"))).unwrap();
+        assert!(!prepared.is_checked);
+    });
 }
 
 #[test]

@@ -318,6 +318,17 @@ impl Records {
         !self.is_uncountable && self.writer.is_some()
     }
 
+    /// Whether the checks are off if the verified binary has no count routes. A database that was counted
+    /// must not escape them by losing its routes, so its rehearsal fails instead.
+    ///
+    /// If the routes were removed on purpose, one plan with `--skip-rehearsal` ends the refusals:
+    /// its `verify` counts nothing, and so clears `last_reading`.
+    pub(super) fn may_go_unchecked(&self) -> bool {
+        let origin = self.restart.iter().flat_map(|it| &it.origin.reading);
+        let mut readings = origin.map(|(reading, _)| reading).chain(&self.last_reading);
+        self.is_uncountable || readings.all(|reading| reading.models.is_empty())
+    }
+
     /// Records that the `--back-up-data` copy is restored before the task's target starts.
     pub fn plan_whole_restore(&mut self, task: &DataTask, copy: &CopyId) -> &mut Restart {
         let origin = Origin::uncounted(self.writer.unwrap_or(task.target));

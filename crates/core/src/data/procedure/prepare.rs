@@ -12,11 +12,11 @@ use std::collections::BTreeSet;
 
 use super::copies::check_room;
 use super::preconditions::remarks;
-use super::questions::answer;
+use super::questions::{answer, run_trial};
 use super::step::Step;
 use crate::data::copy::CopyId;
 use crate::data::decision::{RestoreChoice, Start, choose_restore, decide};
-use crate::data::facts::{Facts, Files, Live, Stage};
+use crate::data::facts::{Facts, Files, Live, Stage, Trial};
 use crate::data::host::{DataHost, Fence, Process, Sampling};
 use crate::data::reasons::{Finding, Hold};
 use crate::data::records::{Origin, Pending, Phase, Records, Restart};
@@ -74,11 +74,16 @@ impl<H: DataHost> Step<'_, H> {
             Ok(()) => None,
             Err(why) => self.without_write_store(&facts, why).err(),
         };
-        // A database that was counted before must not escape the checks by losing its routes.
-        let was_never_counted = facts.earlier.is_none();
+        let may_go_unchecked = self.records.may_go_unchecked();
+        let (files, verified) = (facts.files(), self.records.writer.unwrap_or(facts.writer));
         match (answer(self.host, facts, decide).await, write_refusal) {
-            (Err(Hold::NotRehearsed(Unknown::NotCountable)), _) if was_never_counted => {
-                self.records.is_uncountable = true;
+            (Err(Hold::NotRehearsed(Unknown::NotCountable)), _) if may_go_unchecked => {
+                // Any binary without routes fails a whole trial, so the verified one is tried alone.
+                match run_trial(self.host, task, &Trial::new(&files, &[verified])).await {
+                    Err(Unknown::NotCountable) => self.records.is_uncountable = true,
+                    Err(why) => return Err(Hold::NotRehearsed(why)),
+                    Ok(_) => return Err(Hold::NotRehearsed(Unknown::NotCountable)),
+                }
                 self.rehearse_uncountable(task).await
             }
             (Err(hold), Some(_)) => Err(with_consent_to_miss_writes(hold)),
@@ -198,7 +203,7 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     /// Completes an interrupted restore, and finds out whether the database can count its data.
-    /// A restart in progress keeps its answer, so that a broken binary cannot turn the checks off.
+    /// During a restart the process is not asked, because it may be an unverified binary.
     async fn begin(&mut self, task: &DataTask) -> Result<Process, Hold> {
         let process = self.host.process().await?;
         self.finish_restores().await?;
@@ -206,7 +211,7 @@ impl<H: DataHost> Step<'_, H> {
         if self.records.restart.is_none()
             && let Some(is_countable) = self.host.is_countable().await
         {
-            self.records.is_uncountable = !is_countable;
+            self.records.is_uncountable = !is_countable && self.records.may_go_unchecked();
         }
         Ok(process)
     }

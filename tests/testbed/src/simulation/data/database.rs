@@ -57,6 +57,8 @@ pub struct Conduct {
     pub shows_in_trials: bool,
     pub widgets: Widgets,
     pub has_log: bool,
+    /// It has no count routes in a trial.
+    pub lacks_routes: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

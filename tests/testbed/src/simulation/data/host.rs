@@ -392,6 +392,9 @@ impl DataHost for ModelHost<'_> {
         let mut outcome = TrialOutcome::default();
         for &binary in &trial.binaries {
             let conduct = self.config.conduct_of(binary);
+            if conduct.lacks_routes {
+                return Err(Unknown::NotCountable);
+            }
             let content = conduct.start(&mut files, true);
             let mut reading = conduct.count(&content, &files, &trial.digests);
             self.count_points(&files, &mut reading);
