@@ -232,6 +232,17 @@ fn counted_database_without_routes_needs_one_skipped_rehearsal() {
 }
 
 #[test]
+fn restore_after_a_failed_start_keeps_the_verified_files() {
+    with_host(DataConfig::default(), |host| {
+        let task = restore_after_update(host, "keys");
+        restart(host, &update_to("bad"));
+        verify(host).unwrap_err();
+        run(host, &task);
+        assert!(host.host.data.copies.contains_key(&CopyId::numbered(2)));
+    });
+}
+
+#[test]
 fn restored_model_must_be_complete() {
     with_host(DataConfig::default(), |host| {
         let task = restore_after_update(host, "keys");

@@ -55,12 +55,13 @@ impl<H: DataHost> Step<'_, H> {
             if restart.needs_origin_copy() {
                 restart.origin.copy = Some((copy.clone(), fence));
             }
-            // `saved` protects a copy from deletion. After a return to the origin, this one holds only
-            // what an unverified binary did without clients, so it may go if the disk is full.
+            // After a return to the origin, this copy adds only what an unverified binary did without
+            // clients, so the restart does not need it.
             if !start.returns_to_origin() {
                 restart.saved.push(copy.clone());
             }
-            // This copy may be all that is left of what the operator agreed to lose.
+            // Keep what the operator agreed to lose. After a return to the origin, the intact records
+            // are in the origin's copy: `saved` keeps that until `verify` runs `retain_lost_data`.
             if self.may_discard_records(&restart.task, &start) {
                 self.retain_replaced(copy);
             }

@@ -168,6 +168,12 @@ impl<H: DataHost> Step<'_, H> {
             return;
         };
         let is_update = !restart.task.is_rollback && restart.task.target != restart.origin.binary;
+        // A restored model is compared with its source, so no finding shows what it has discarded.
+        let restores_other_copy = restart.restores.iter().any(|it| it.copy != *copy);
+        let accepts_stored_loss = !restart.task.policy.accept_loss.is_subset(&in_memory);
+        if restores_other_copy && accepts_stored_loss && !is_update {
+            self.retain_replaced(copy.clone());
+        }
         for finding in findings {
             match finding {
                 Finding::Lost(lost) if !in_memory.contains(&lost.model) => {
