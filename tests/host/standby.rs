@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::replication::Note;
+use aegis_updates_core::host_machine::DataEffect;
 use aegis_updates_testbed::ports::Port;
 use serde_json::json;
+use tokio_util::sync::CancellationToken;
 
 use crate::fake_cluster::FakeCluster;
 use crate::replicated::protector;
@@ -87,6 +89,23 @@ async fn loss_that_cannot_be_saved_survives_a_crash() {
 
     fs::remove_dir(&file).unwrap();
     fs::write(&file, record.to_string()).unwrap();
+    assert_eq!(start_daemon().watch_replication().await.unwrap(), losses);
+}
+
+#[tokio::test]
+async fn loss_that_a_replay_returns_survives_a_crash() {
+    let (directory, port) = (tempfile::tempdir().unwrap(), Port::lease().unwrap());
+    let settings = json!({ "health": { "url": format!("http://{}/", port.address()) } });
+    let start_daemon = || protector(directory.path(), &port, settings.clone());
+    let (daemon, cancel) = (start_daemon(), CancellationToken::new());
+    let losses = Vec::from_iter(Note::StoreFull(1).loss(false));
+    let (checks, record) = (&daemon.helper.directory, json!({ "unreported": losses }));
+    fs::create_dir(checks).unwrap();
+    fs::write(checks.join("standby.json"), record.to_string()).unwrap();
+
+    let outcome = daemon.run(&DataEffect::Replay, None, &cancel).await;
+    assert_eq!(outcome.unwrap().lost, losses);
+    daemon.watch_replication().await.unwrap();
     assert_eq!(start_daemon().watch_replication().await.unwrap(), losses);
 }
 

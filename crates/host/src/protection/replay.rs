@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aegis_updates_core::data::host::DataHost;
 use aegis_updates_core::data::procedure;
-use aegis_updates_core::data::replication::Note;
+use aegis_updates_core::data::replication::{Note, pauses_plan};
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::DataOutcome;
 use tokio::time::{Instant, sleep};
@@ -98,7 +98,10 @@ impl Session<'_> {
             self.persist().await?;
         }
         standby.note(gaps);
-        let lost = standby.take_pausing_losses();
+        // A kill can lose this outcome, so the record keeps the losses until `confirm_losses_reported`.
+        // The cluster merges the second report, and these losses have no count that it could double.
+        let mut lost = standby.unreported.clone();
+        lost.retain(pauses_plan);
         Ok(DataOutcome {
             notes: std::mem::take(&mut standby.notes),
             pause: !lost.is_empty(),

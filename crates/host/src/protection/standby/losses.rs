@@ -8,11 +8,10 @@
 //! | The listener has finished a replay | The notes and losses of its report are added | `collect_report`, if there is a loss |
 //! | New notes only describe an outage, and no node replicates | They are withdrawn | Nothing: they were not saved yet |
 //! | A loss has reached the ledger | It is removed | `confirm_losses_reported` |
-//! | A planned restart's replay returns a loss that pauses the plan | It is removed: see `take_pausing_losses` | The next pass |
 //!
 //! Each pass of `watch_replication` saves whatever is still unsaved.
 
-use aegis_updates_core::data::replication::{Note, Receivers, Report, Sample, pauses_plan};
+use aegis_updates_core::data::replication::{Note, Receivers, Report, Sample};
 use aegis_updates_core::data::status::LostData;
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::HealthProbe;
@@ -108,16 +107,6 @@ impl Standby<'_> {
             let loss = loss.filter(|it| it.records.is_some() || !self.unreported.contains(it));
             self.unreported.extend(loss);
         }
-    }
-
-    /// Removes the losses that pause the plan, for the outcome of a `Replay` to carry to the ledger.
-    ///
-    /// It does not save, because the ledger does not have them yet. The file keeps them until the next
-    /// pass of `watch_replication`, so a daemon that is killed before then reports them again. That pass
-    /// does not wait for the ledger: a kill after it and before the ledger's write loses the report.
-    pub fn take_pausing_losses(&mut self) -> Vec<LostData> {
-        let pausing = self.unreported.extract_if(.., |loss| pauses_plan(loss));
-        pausing.collect()
     }
 
     /// Moves the report of a finished replay into the record. If the report cannot be cleared yet, the
