@@ -57,9 +57,11 @@ pub struct Records {
     pub writer: Option<Digest>,
     /// The newest reading of verified data.
     pub last_reading: Option<Reading>,
-    /// The binary that was last rehearsed, and the models in memory that it kept.
+    /// The binary that was last rehearsed, and the models in memory that it kept. `rehearse` clears it,
+    /// and so does the host when it stages settings. `rehearse` and `protect` set it after a trial.
     pub rehearsed: Option<(Digest, BTreeSet<String>)>,
     /// The target and the writer of the last rehearsed rollback, and what that target can read.
+    /// Only `rehearse` sets it. The next `rehearse` clears it, and so does a comparison that passes.
     pub readable: Option<([Digest; 2], Reading)>,
     /// What earlier trials and starts showed about the files that no model explains.
     pub file_history: History,
@@ -83,6 +85,12 @@ pub struct Records {
 
 /// The time from the last count of verified data until the node is verified again. Retries,
 /// replacement plans and rollbacks in that time all start from the same origin.
+///
+/// | Consent | Excuses |
+/// |---|---|
+/// | `task.policy` | The losses that the newest attempt's decision and `verify` find |
+/// | `start_policy` | Those that `verify` finds, in place of `task.policy`, if `is_rollback_withdrawn` |
+/// | `accepted` | A loss that no copy can undo, a failed import, and a `suspect` model in a decision |
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restart {
     pub origin: Origin,
@@ -92,9 +100,9 @@ pub struct Restart {
     pub pending: Option<Pending>,
     /// The binary that was last allowed to start. `None` while the files are as the origin left them.
     pub started: Option<Digest>,
-    /// The fence at that start.
+    /// The fence at the last `record_start`.
     pub start_fence: Option<Fence>,
-    /// The policy of the attempt that made that start.
+    /// The policy at the last `record_start`.
     #[serde(default, skip_serializing_if = "DataPolicy::is_default")]
     pub start_policy: DataPolicy,
     /// The restores so far. They override what the origin held. If `restores_backup` is set, an empty
@@ -111,7 +119,8 @@ pub struct Restart {
     pub suspect: BTreeSet<String>,
     /// The models whose loss any attempt accepted.
     pub accepted: BTreeSet<String>,
-    /// The copies that were made, none of which may be deleted yet.
+    /// The copies that this restart made and still `needs`. A copy of the files that a return to the
+    /// origin replaced is not listed.
     pub saved: Vec<CopyId>,
     /// Findings that have not been reported yet.
     pub findings: Vec<Finding>,
@@ -251,6 +260,9 @@ impl Restart {
     /// Lets the binary that ran last start again on its own files, which needs no copy and no restore.
     /// A pending decision was for another binary, and this start outdates it. `NotStarted` becomes
     /// `Unverified`, because the stop may have lost records. The other phases stay.
+    ///
+    /// `start_fence` and `start_policy` stay too: a newer fence cannot vouch for the earlier restores,
+    /// and `task` may hold the consent for another binary.
     pub(super) fn record_same_binary_start(&mut self) {
         self.pending = None;
         self.started = Some(self.last_binary());

@@ -31,9 +31,9 @@ impl Session<'_> {
             return Ok(false);
         };
         if self.protector.link.active_plan().is_some() && self.state.restart_coverage.is_none() {
-            let mut standby = self.protector.standby().await?;
-            standby.begin_watch(&settings).await?;
-            standby.save().await?;
+            let mut record = self.protector.lock_record().await?;
+            record.begin_watch(&settings).await?;
+            record.save().await?;
         }
         Ok(true)
     }
@@ -58,8 +58,8 @@ impl Session<'_> {
                 self.persist().await?;
                 let mut unmeasured = protector.memory.sources.borrow().unmeasured.clone();
                 unmeasured.retain(|_| !settings.peers.is_empty());
-                let mut standby = protector.standby().await?;
-                standby.note(unmeasured.into_iter().map(Note::Unmeasured));
+                let mut record = protector.lock_record().await?;
+                record.note(unmeasured.into_iter().map(Note::Unmeasured));
             }
             protector.control().hold()?;
             let is_held = |control: &Control| control.is_holding(settings.refuses_clients);
@@ -92,18 +92,18 @@ impl Session<'_> {
                 gaps = protector.row_gaps(row_gaps).await.since(row_gaps);
             }
         }
-        let mut standby = protector.standby().await?;
+        let mut record = protector.lock_record().await?;
         if self.state.restart_coverage.take().is_some() {
-            standby.collect_report().await?;
+            record.collect_report().await?;
             self.persist().await?;
         }
-        standby.note(gaps);
+        record.note(gaps);
         // A kill can lose this outcome, so the record keeps the losses until `confirm_losses_reported`.
         // The cluster merges the second report, and these losses have no count that it could double.
-        let mut lost = standby.unreported.clone();
+        let mut lost = record.unreported.clone();
         lost.retain(pauses_plan);
         Ok(DataOutcome {
-            notes: std::mem::take(&mut standby.notes),
+            notes: std::mem::take(&mut record.notes),
             pause: !lost.is_empty(),
             lost,
             ..DataOutcome::default()
@@ -147,10 +147,10 @@ impl Protector {
                 session.hold_listener().await?;
                 session.await_outgoing_writes().await;
                 // Otherwise the next sample could not tell that a new listener preceded the stop.
-                let mut standby = self.standby().await?;
-                standby.restarted_by = self.link.active_plan().map(|plan| plan.id);
-                standby.observe().await;
-                standby.save().await?;
+                let mut record = self.lock_record().await?;
+                record.restarted_by = self.link.active_plan().map(|plan| plan.id);
+                record.observe().await;
+                record.save().await?;
             }
             Ok::<_, Unknown>(())
         };

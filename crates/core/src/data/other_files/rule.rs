@@ -30,6 +30,12 @@
 //! | `Destroyed` | Is emptied or deleted in the target's trial, and neither `has_wal_name` nor `is_text_log` | `Unreadable` |
 //! | `LogOfRestoredModels` | Is a log with client writes or with content in the copy, and models are restored | `Mismatched` |
 //! | `Safe` | Is none of these | None |
+//!
+//! `Renamed` is first, because only it also restores the old name. `IgnoredModel` is the exception to
+//! the row below it. `Mismatched` is last, because `Unreadable` applies even if no model is restored.
+//!
+//! A `Safe` file has no client writes, or the target does not ignore it. No trial has shown that the
+//! target loses its content, and it has no client write to replay over a restored model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +58,8 @@ pub struct Rollback<'a> {
     pub now: &'a OtherFiles,
     /// The files in the target's own copy, or in the one that is restored.
     pub copy: &'a OtherFiles,
-    /// What the new release wrote before it served.
+    /// What the new release wrote before it served. Each update from the target can add two: its
+    /// rehearsal and its fenced start. Without any, all content counts as client writes.
     pub baselines: Vec<&'a OtherFiles>,
     /// What a start and a clean stop of the current binary leave of `now`, if that is known.
     pub after_writer: Option<&'a OtherFiles>,
@@ -133,6 +140,9 @@ impl Rollback<'_> {
     /// - In other files: one that keeps the length, the first byte and the sum of the bytes. In a file
     ///   as small as a header, one that keeps the length.
     /// - In a file too large to read: one that keeps the length, the first byte and the modification time.
+    ///
+    /// No later check finds them, unless they lower a count in `verify`. The copy that `save` makes
+    /// before the start holds them until it is deleted.
     pub fn suspects(&self) -> BTreeSet<&str> {
         let mut paths = gained(self.now, &[self.copy]);
         // The target reads a file that every version has, and no version reads another user's.
@@ -186,6 +196,8 @@ impl Rollback<'_> {
     /// - No file becomes `Destroyed`: the target treats later content as it did the trial's.
     /// - The entry has no log under another name. An entry that the writer's stop leaves empty is never
     ///   returned, but a log that keeps a header, or shares its entry with other content, is missed.
+    ///
+    /// If either is wrong, only the counts in `verify` and the copy from `save` remain, as for `suspects`.
     pub fn safe_entries(&self) -> BTreeSet<String> {
         let comparison = Comparison::of(self);
         let (Some(by_writer), Some(by_target)) = (comparison.by_writer, comparison.by_target)

@@ -166,6 +166,7 @@ impl<H: DataHost> Step<'_, H> {
         let copy = self.uncountable_restore(task).await?;
         // Without counts, an earlier attempt has left nothing to compare with.
         // `HalfRestored` stays until its repair begins, because this attempt may be withdrawn.
+        // `begin` has run `require_repair`, so that phase lacks a `copy` only if no repair is possible.
         if copy.is_none() || !self.records.is_half_restored() {
             self.records.restart = None;
         }
@@ -183,8 +184,8 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     /// Returns the copy that the task restores. A database without counts has no known models, so
-    /// only a `--back-up-data` copy qualifies. `host_machine` keeps an automatic rollback from
-    /// discarding writes with it.
+    /// only a `--back-up-data` copy qualifies. `host_machine::data_loss::rollback_loses_writes` keeps
+    /// an automatic rollback from discarding writes with it.
     async fn uncountable_restore(&mut self, task: &DataTask) -> Result<Option<CopyId>, Hold> {
         let copies = match task.is_rollback && task.policy.restore_copy.is_none() {
             true => self.host.copies().await?,

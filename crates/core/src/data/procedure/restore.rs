@@ -125,6 +125,8 @@ impl<H: DataHost> Step<'_, H> {
                     self.replace_files(&restore).await?;
                     continue;
                 }
+                // The target now starts on files that its decision meant to replace. Only `verify`
+                // still guards the data, and it runs only with data checks.
                 restart.cancel_restores_from(&restore.copy);
                 if let Some(undo) = undo_of(&restore, &self.host.copies().await?) {
                     self.replace_files(&undo).await?;
@@ -184,6 +186,9 @@ impl<H: DataHost> Step<'_, H> {
 /// Returns what cancels a restore that the database does not allow. An earlier release of the daemon
 /// may have begun it, after saving the live files as `replaced-X`. Putting those back gives the
 /// database its whole log. Without that copy, no file was replaced.
+///
+/// `X` names one plan and is deleted once restored, so `replaced-X` is taken to precede this restore.
+/// It is older if that plan made `X` twice. Step 2 has then retained the live files under a number.
 fn undo_of(restore: &Restore, copies: &[CopyInfo]) -> Option<Restore> {
     let saved = copies.iter().find(|it| it.id == restore.copy.replaced())?;
     Some(Restore::everything(&saved.id))

@@ -103,10 +103,10 @@ impl<H: DataHost> Step<'_, H> {
     ) -> Result<(), Unknown> {
         let kind = match whole_copy_of(self.host, owner).await? {
             Some(existing) if existing == *id => return Ok(()),
-            // Once `owner` runs as the good binary, `Effect::BackUp` deletes its copy through
-            // `retire_whole_copies`, and is retried if that fails. A copy that is still there is therefore
-            // taken to mean that the files are another release's, which must not take its place.
-            // They are retained, in case `owner` did write them.
+            // An update from A to B made A's copy, and B ran. A replacement plan from A to C now finds
+            // B's files, and a rollback to A must still restore the first copy. Had A run as the good
+            // binary in between, `retire_whole_copies` would have deleted that copy. The files are
+            // retained, in case the deletion is still due and A did write them.
             Some(_) => {
                 self.retain_replaced(id.clone());
                 self.store().await?;

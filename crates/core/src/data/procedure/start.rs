@@ -158,10 +158,8 @@ impl<H: DataHost> Step<'_, H> {
                 self.records.restart = Some(restart);
                 return Ok(self.store().await?);
             }
-            Case::Uncheckable(kept)
-            | Case::DiscardConfirmed(kept)
-            | Case::NoRestore(kept)
-            | Case::StillFenced(kept) => {
+            Case::Uncheckable(kept) | Case::DiscardConfirmed(kept) => kept,
+            Case::NoRestore(kept) | Case::StillFenced(kept) => {
                 let task = &restart.task;
                 let checked = self.check_after_stop(task, process, kept.start).await;
                 let mut start = self.record_refusal(task, checked).await?;

@@ -16,7 +16,7 @@ use aegis_updates_core::data::status::LostData;
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::HealthProbe;
 
-use super::record::Standby;
+use super::record::RecordGuard;
 use crate::helper::listener::Settings;
 use crate::process::tcp::{self, StateFlags};
 use crate::protection::Protector;
@@ -35,22 +35,22 @@ impl Protector {
     /// Notes that this daemon did not run for a while during a plan. A listener reports its own pause.
     pub async fn note_pause(&self) -> Result<(), Unknown> {
         let is_listening = self.control().is_running();
-        let mut standby = self.standby().await?;
-        if standby.listener_with_peers().is_some() && !is_listening {
-            standby.note_unless_unreplicated(vec![Note::Paused]).await;
+        let mut record = self.lock_record().await?;
+        if record.listener_with_peers().is_some() && !is_listening {
+            record.note_unless_unreplicated(vec![Note::Paused]).await;
         }
         Ok(())
     }
 
     /// Forgets the losses that have reached the ledger.
     pub async fn confirm_losses_reported(&self, losses: &[LostData]) -> Result<(), Unknown> {
-        let mut standby = self.standby().await?;
-        standby.unreported.retain(|loss| !losses.contains(loss));
-        standby.save().await
+        let mut record = self.lock_record().await?;
+        record.unreported.retain(|loss| !losses.contains(loss));
+        record.save().await
     }
 }
 
-impl Standby<'_> {
+impl RecordGuard<'_> {
     /// Returns the listener's settings, if the node is watched and peers replicate to it.
     fn listener_with_peers(&self) -> Option<&Settings> {
         let listener = &self.coverage.as_ref()?.listener;

@@ -1,6 +1,8 @@
 //! Watches a node for the length of a plan, and keeps a listener running once the plan restarts the
 //! node. The listener stores the writes that peers replicate while the database is down.
 //!
+//! A listener is on standby while it runs without a hold, ready for a crash of the database.
+//!
 //! Three periods nest, from the longest to the shortest:
 //!
 //! | Period | Recorded as | Meaning | Begun by | Ended by |
@@ -22,6 +24,9 @@
 //! | Has exited | Yes | Wants a listener | Start it again |
 //! | Otherwise | | | Keep watching |
 //!
+//! That pass is also the only periodic renewal of the listener's 30 s lease. If the passes stop, the
+//! listener replays and exits, even during a hold.
+//!
 //! This module never kills a listener or deletes a stored write. It only tells the listener that it
 //! may exit after its replay, and keeps its settings until then. `losses` records the writes that
 //! may have been missed, and `record` keeps those losses after the watch has ended.
@@ -39,7 +44,7 @@ use aegis_updates_core::data::unknown::Unknown;
 use tokio::time::{Instant, sleep};
 
 pub(super) use self::record::Cache;
-use self::record::Standby;
+use self::record::RecordGuard;
 use super::Protector;
 use super::replay::{POLL_INTERVAL, START_TIMEOUT};
 use super::session::Session;
@@ -107,23 +112,23 @@ impl Session<'_> {
             return Ok(coverage.clone());
         }
         let protector = self.protector;
-        let (mut standby, control) = (protector.standby().await?, protector.control());
-        let coverage = standby.begin_watch(settings).await?;
+        let (mut record, control) = (protector.lock_record().await?, protector.control());
+        let coverage = record.begin_watch(settings).await?;
         control.set_wanted(true)?;
         control.release()?;
         let is_running = |control: &Control| control.listener_id().is_some();
         protector
             .await_listener(&coverage.listener, START_TIMEOUT, is_running)
             .await?;
-        standby.has_listener_run = true;
-        standby.observe().await;
-        standby.save().await?;
+        record.has_listener_run = true;
+        record.observe().await;
+        record.save().await?;
         Ok(coverage)
     }
 }
 
 impl Protector {
-    /// Starts, keeps or ends the standby, and returns the losses to report now. Called at least once a
+    /// Starts, keeps or ends the watch, and returns the losses to report now. Called at least once a
     /// second.
     pub async fn watch_replication(&self) -> Result<Vec<LostData>, Unknown> {
         let plan = self.link.active_plan();
@@ -132,16 +137,19 @@ impl Protector {
         {
             tracing::warn!(%why, "cannot start the write listener");
         }
-        let mut standby = self.standby().await?;
-        // The plan may have changed during the wait. Without the cluster's state, it is unknown.
+        let mut record = self.lock_record().await?;
+        // The plan may have changed during the wait. Without the cluster's state, it is unknown:
+        // - Samples continue while the watch lasts, because the plan may still be active.
+        // - `maintain` assumes no plan, so that a removed node does not keep its listener.
+        // - Reports wait, because one could pause a plan that `defers_reports`.
         let (plan, is_known) = (self.link.active_plan(), self.link.applied().is_some());
-        standby.observe_until_over(is_known && plan.is_none()).await;
-        let maintained = standby.maintain(plan).await;
-        let saved = standby.save().await;
+        record.observe_until_over(is_known && plan.is_none()).await;
+        let maintained = record.maintain(plan).await;
+        let saved = record.save().await;
         let may_report = is_known && plan.is_none_or(|plan| !plan.defers_reports);
-        if may_report && !standby.unreported.is_empty() {
+        if may_report && !record.unreported.is_empty() {
             // A failure, such as a full disk, must not hide a loss. The next pass tries again.
-            return Ok(standby.unreported.clone());
+            return Ok(record.unreported.clone());
         }
         maintained.and(saved).map(|()| Vec::new())
     }
@@ -149,17 +157,17 @@ impl Protector {
     /// Watches a replicating node before its rehearsal, which may come late or never.
     async fn join_plan(&self, plan: PlanId) -> Result<(), Unknown> {
         if !self.adapter.can_refuse_clients()
-            || self.standby().await?.cache.checked_plan == Some(plan)
+            || self.lock_record().await?.cache.checked_plan == Some(plan)
         {
             return Ok(());
         }
-        let is_watched = self.standby().await?.coverage.is_some();
+        let is_watched = self.lock_record().await?.coverage.is_some();
         let needs_watch = !is_watched && {
             let state = State::load(&self.helper).await?;
             self.replicates(state.replicates).await
         };
         if !needs_watch {
-            self.standby().await?.cache.checked_plan = Some(plan);
+            self.lock_record().await?.cache.checked_plan = Some(plan);
             return Ok(());
         }
         // If the session is in use, the next pass tries again.
@@ -167,14 +175,14 @@ impl Protector {
             return Ok(());
         };
         // A failure is not retried here. The rehearsal and the restart each begin the watch too.
-        self.standby().await?.cache.checked_plan = Some(plan);
+        self.lock_record().await?.cache.checked_plan = Some(plan);
         let mut session = session?;
         session.process().await?;
         session.watch_for_outages().await.map(drop)
     }
 }
 
-impl Standby<'_> {
+impl RecordGuard<'_> {
     /// Starts or continues the watch, and returns the coverage that it records. It starts no listener.
     ///
     /// A listener reads its settings only at its start, so the watch keeps its earlier settings until the
@@ -259,6 +267,7 @@ impl Standby<'_> {
         };
         let (protector, control) = (self.protector, self.protector.control());
         let is_wanted = plan.map(|plan| plan.needs_listener(self.restarted_by));
+        // This also renews the lease, so it must run even if the value is unchanged.
         control.set_wanted(is_wanted == Some(true))?;
         let listener = match control.is_running() {
             true => Listener::Running,

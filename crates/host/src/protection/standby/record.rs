@@ -1,4 +1,4 @@
-//! Loads, locks and saves the standby's record. It writes only `standby.json`.
+//! Loads, locks and saves the record of the watch. It writes only `standby.json`.
 //!
 //! | The file | The loaded record |
 //! |---|---|
@@ -69,7 +69,7 @@ pub struct Cache {
 }
 
 /// Exclusive access to the record. Dropping it publishes the unreported losses, but does not save.
-pub struct Standby<'a> {
+pub struct RecordGuard<'a> {
     pub(super) protector: &'a Protector,
     pub(super) cache: MutexGuard<'a, Cache>,
 }
@@ -77,24 +77,24 @@ pub struct Standby<'a> {
 impl Protector {
     /// Locks the record, and loads it on first use. During a watch, it also refreshes `accepts_loss`,
     /// so that each loss is recorded under the plan's current consent.
-    pub(in crate::protection) async fn standby(&self) -> Result<Standby<'_>, Unknown> {
+    pub(in crate::protection) async fn lock_record(&self) -> Result<RecordGuard<'_>, Unknown> {
         let mut cache = self.memory.standby.lock().await;
         if cache.stored.is_none() {
             self.helper.clean_up().await?;
-            *cache = self.load_standby().await?;
+            *cache = self.load_record().await?;
         }
         if let Some(plan) = self.link.active_plan()
             && cache.record.coverage.is_some()
         {
             cache.record.accepts_loss = plan.accepts_loss;
         }
-        Ok(Standby {
+        Ok(RecordGuard {
             protector: self,
             cache,
         })
     }
 
-    async fn load_standby(&self) -> Result<Cache, Unknown> {
+    async fn load_record(&self) -> Result<Cache, Unknown> {
         let path = self.helper.directory.join(FILE);
         let read = run_blocking(move || json_file::read::<Record>(&path)).await;
         let state = State::load(&self.helper).await?;
@@ -120,7 +120,7 @@ impl Protector {
     }
 }
 
-impl Standby<'_> {
+impl RecordGuard<'_> {
     /// Ends the watch, and keeps only the unreported losses.
     pub(super) fn end_watch(&mut self) {
         let ended = std::mem::take(&mut self.cache.record);
@@ -144,14 +144,14 @@ impl Standby<'_> {
     }
 }
 
-impl Drop for Standby<'_> {
+impl Drop for RecordGuard<'_> {
     fn drop(&mut self) {
         let published = &self.protector.memory.pending_losses;
         published.send_replace(self.unreported.clone());
     }
 }
 
-impl Deref for Standby<'_> {
+impl Deref for RecordGuard<'_> {
     type Target = Record;
 
     fn deref(&self) -> &Record {
@@ -159,7 +159,7 @@ impl Deref for Standby<'_> {
     }
 }
 
-impl DerefMut for Standby<'_> {
+impl DerefMut for RecordGuard<'_> {
     fn deref_mut(&mut self) -> &mut Record {
         &mut self.cache.record
     }
