@@ -212,7 +212,7 @@ impl fmt::Display for Judgement {
             ),
             Verdict::TooFew => write!(
                 f,
-                "were not judged: fewer than {STATEMENTS_MIN} were counted in the soak"
+                "were not judged: the soak had too little traffic for an error rate (fewer than {STATEMENTS_MIN})"
             ),
             Verdict::NoBaseline => write!(
                 f,

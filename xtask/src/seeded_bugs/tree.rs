@@ -1,5 +1,4 @@
-//! Creates a copy of the workspace that contains every seeded bug (a defect inserted on purpose to
-//! check that the tests catch it).
+//! Creates a copy of the workspace that contains every seeded bug.
 //!
 //! A bug is inactive unless the `AEGIS_UPDATES_PLANTED` environment variable names it, so one build
 //! serves all bugs. The copy has its own target directory, which keeps the bugs out of every other

@@ -104,7 +104,7 @@ pub fn preview_warning(shared: &Path, neighbors: &[Neighbor]) -> Option<String> 
     (!names.is_empty()).then(|| {
         format!(
             "a roll also replaces {}. These databases still start from it, so a crash or a manual restart would then \
-             upgrade them without data checks: {}",
+             upgrade them without data checks: {}. Do not restart them by hand until a plan has updated them",
             shared.display(),
             names.join(", ")
         )

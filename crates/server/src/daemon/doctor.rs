@@ -326,7 +326,10 @@ fn run_host_checks(config: &Config, path: &Path, mut report: impl FnMut(&str, Op
         &format!("disk space in {}", dirs.data_dir.display()),
         check_disk_space(&dirs.data_dir),
     );
-    report("clock", check_clock());
+    // Members that reach each other only on loopback are on one machine, and share its clock.
+    let listen = &config.listen;
+    let has_other_hosts = !listen.members.ip().is_loopback() || listen.members_advertised.is_some();
+    report("clock", has_other_hosts.then(check_clock).flatten());
 }
 
 /// Returns whether this process is the daemon under its unit, or a `doctor` in the same sandbox.
