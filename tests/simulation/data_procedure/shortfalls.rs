@@ -48,6 +48,23 @@ fn rehearsal_waits_only_after_a_shortfall_and_refuses_only_a_lasting_one() {
 }
 
 #[test]
+fn unsaved_record_does_not_hide_what_the_release_drops() {
+    let conduct = Conduct {
+        harm: Some((Harm::DropsRecords, "sql")),
+        shows_in_trials: true,
+        ..Conduct::default()
+    };
+    with_host(with_release(conduct), |host| {
+        host.host.data.unsaved = Some(Unsaved::Table);
+        let result = host.rehearse(&update_to("new"));
+        assert!(
+            matches!(&result, Err(Hold::WouldLose { losses, .. }) if losses.len() == 2),
+            "{result:?}"
+        );
+    });
+}
+
+#[test]
 fn rollback_onto_unchanged_files_names_unsaved_records() {
     with_host(DataConfig::default(), |host| {
         let rollback = requested_rollback(running(host));

@@ -273,6 +273,7 @@ impl Restart {
     pub(super) fn abandon_restores(&mut self) {
         if self.phase() == Phase::HalfRestored {
             // A copy that counts as restored is deleted, and a repeated rollback needs this one.
+            // From here on, the `HalfRestored` phase keeps it from expiring.
             self.restores.clear();
         }
         self.unfinished.clear();

@@ -18,7 +18,7 @@ use crate::data::reasons::Hold;
 use crate::data::situation::Situation;
 
 pub(super) fn propose(facts: &Facts) -> Result<Judgement, Stop> {
-    let known = merge(facts.situation.missing(), lost_in_last_attempt(facts));
+    let mut known = merge(facts.situation.missing(), lost_in_last_attempt(facts));
     let must_convert_again = facts.situation.undoes_conversion();
     let rehearsal_applies = is_rehearsed(facts) && known.is_empty() && !must_convert_again;
     let skips_trial = facts.task.policy.skip_rehearsal;
@@ -44,8 +44,11 @@ pub(super) fn propose(facts: &Facts) -> Result<Judgement, Stop> {
     if let Some((model, why)) = conversions.interrupted.last().cloned() {
         return Err(Hold::NotConverted { model, why }.into());
     }
-    let losses = conversions.remaining(merge(shortfall.unsaved, shortfall.unreadable));
-    let losses = merge(losses, lost_in_last_attempt(facts));
+    // Consent covers a whole model, so both kinds are listed: a small loss must not hide a large one.
+    let losses = conversions.remaining([shortfall.unsaved, shortfall.unreadable].concat());
+    // A torn trial does not show that the missing records are back.
+    known.retain(|loss| shortfall.torn.contains(&loss.model));
+    let losses = merge(merge(losses, known), lost_in_last_attempt(facts));
     let start = Start {
         restores: conversions.proven.into_values().collect(),
         survivors: Some(survivors(facts, reading)),
@@ -87,8 +90,29 @@ mod tests {
     use crate::base::digest::Digest;
     use crate::data::copy::CopyId;
     use crate::data::decision::decide;
-    use crate::data::facts::{Question, tests::stopped_node};
+    use crate::data::facts::{Question, TrialOutcome, tests::stopped_node};
+    use crate::data::reading::{Amount, Reading};
     use crate::data::unknown::Unknown;
+
+    #[test]
+    fn torn_trial_keeps_a_known_loss() {
+        let mut facts = stopped_node(Digest::of(b"new"));
+        facts.task.is_rollback = false;
+        let missing = vec![Loss::new("keys", Amount::Uncounted)];
+        facts.situation = Situation::Exposed {
+            missing: missing.clone(),
+            suspect: Default::default(),
+        };
+        while let Err(Stop::Ask(Question::Trial(trial))) = propose(&facts) {
+            let outcome = TrialOutcome {
+                steps: vec![Ok(Reading::default()); trial.binaries.len()],
+                torn: ["keys".to_owned()].into(),
+                stops: Vec::new(),
+            };
+            facts.answers.trials.insert(trial, Ok(outcome));
+        }
+        assert_eq!(propose(&facts).map(|it| it.losses), Ok(missing));
+    }
 
     #[test]
     fn skip_rehearsal_does_not_drop_a_conversion() {

@@ -131,6 +131,8 @@ fn go_forward(facts: &Facts, mut start: Start) -> Result<Judgement, Stop> {
     let Some([old, new, ..]) = trial(facts, &binaries)?.map(|it| &it.stops[..]) else {
         return Ok(Judgement::new(start, None));
     };
+    // These entries were rehearsed, which `check_after_start` relies on. A rollback does not take them
+    // for its `safe_entries`, because `History` stores them with the writer and the target in order.
     start.cleared_entries = filled_entries(old);
     let lost = collapsed(old, new);
     let amount = (!lost.is_empty()).then_some(Amount::Files(lost));

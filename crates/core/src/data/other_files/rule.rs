@@ -28,7 +28,7 @@
 //! | `IgnoredPossibleLog` | Has client writes, and the target ignores it | `Unreadable` |
 //! | `UnappliedLog` | Is a log with client writes, and the target reads fewer records | `Unreadable` |
 //! | `Destroyed` | Is emptied or deleted in the target's trial, and neither `has_wal_name` nor `is_text_log` | `Unreadable` |
-//! | `LogOfRestoredModels` | Is a log with client writes or with content in the copy, and models are restored | `Mismatched` |
+//! | `LogOfRestoredModels` | Is a log with client writes or whose entry has content in the copy, and models are restored | `Mismatched` |
 //! | `Safe` | Is none of these | None |
 //!
 //! `Renamed` is first, because only it also restores the old name. `IgnoredModel` is the exception to
@@ -72,7 +72,8 @@ pub struct Rollback<'a> {
     pub target_reads_less: bool,
 }
 
-/// Why a file needs consent.
+/// Why a file needs consent. A restore replaces a whole entry, so it also reverts the `Hidden` and
+/// safe files in the entry of a restored one. The replaced files are saved first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Risk {
     /// The target ignores the file. It stays in place for the next update.

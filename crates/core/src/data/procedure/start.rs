@@ -140,7 +140,8 @@ impl<H: DataHost> Step<'_, H> {
         process: Process,
         purpose: Purpose<'_>,
     ) -> Result<(), Hold> {
-        // Changes go to a draft, so that a refusal leaves the stored restart as it was.
+        // Changes go to a draft, so that a refusal stores none of them. Only `require_repair` edits
+        // the stored restart, to let the operator delete its copy.
         let mut restart = self.records.restart.clone().unwrap_or_else(|| {
             let origin = Origin::uncounted(self.records.writer.unwrap_or(binary));
             Restart::new(origin, DataTask::recovery(binary))
