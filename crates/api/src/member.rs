@@ -174,7 +174,7 @@ pub struct RaftStatus {
     pub applied: u64,
     /// Whether a membership change is in progress.
     pub changing: bool,
-    /// The error from contacting a member that has become unreachable.
+    /// The error from contacting a voter that has become unreachable.
     pub lost: Option<String>,
     /// Whether this member's store was restored from an older copy or is `diverged`. Either
     /// excludes it from Raft.

@@ -140,10 +140,10 @@ impl Member {
         self.0.leader_contact.age()
     }
 
-    /// Returns the latest error for the peer that has been unreachable the longest. It can show,
+    /// Returns the latest error for the peer in `members` with the longest outage. It can show,
     /// for example, that this member was removed or that the clocks differ.
-    pub fn unreachable_reason(&self) -> Option<String> {
-        self.0.network.unreachable_reason()
+    pub fn unreachable_reason(&self, members: &[u64]) -> Option<String> {
+        self.0.network.unreachable_reason(members)
     }
 
     /// Returns whether a peer currently rejects this member as removed. That can also happen

@@ -189,9 +189,9 @@ impl Network {
         self.dialer.can_connect(to).await
     }
 
-    /// Returns the latest error for the peer that has been unreachable the longest.
-    pub(crate) fn unreachable_reason(&self) -> Option<String> {
-        self.reachability.reason()
+    /// Returns the latest error for the peer in `members` with the longest outage.
+    pub(crate) fn unreachable_reason(&self, members: &[u64]) -> Option<String> {
+        self.reachability.reason(members)
     }
 
     pub(crate) fn removals(&self) -> &removals::Removals {

@@ -45,10 +45,11 @@ impl Reachability {
         }
     }
 
-    /// Returns the latest error for the peer that has been unreachable the longest.
-    pub(super) fn reason(&self) -> Option<String> {
+    /// Returns the latest error for the peer in `members` with the longest outage.
+    pub(super) fn reason(&self, members: &[u64]) -> Option<String> {
         let outages = self.0.locked();
-        let unreachable = outages.values().filter(|outage| outage.is_logged);
+        let selected = members.iter().filter_map(|member| outages.get(member));
+        let unreachable = selected.filter(|outage| outage.is_logged);
         let longest = unreachable.min_by_key(|outage| outage.since);
         longest.map(|outage| outage.last_error.clone())
     }
@@ -85,11 +86,12 @@ mod tests {
         // Short outages are not reported.
         assert_eq!([true, false].map(record_request), [None, None]);
         assert_eq!(record_request(true), None);
-        assert_eq!(reachability.reason(), None);
+        assert_eq!(reachability.reason(&[2]), None);
         // Backdate the outage, so that the next failure crosses the threshold.
         reachability.0.lock().unwrap().get_mut(&2).unwrap().since -= UNREACHABLE_AFTER;
         assert_eq!(record_request(true), Some(Change::Unreachable));
-        assert_eq!(reachability.reason().as_deref(), Some("refused"));
+        assert_eq!(reachability.reason(&[2]).as_deref(), Some("refused"));
+        assert_eq!(reachability.reason(&[1, 3]), None);
         let changes = [true, false, false].map(record_request);
         assert_eq!(changes, [None, Some(Change::Reachable), None]);
     }

@@ -10,6 +10,7 @@ use aegis_updates_server::daemon::doctor;
 use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
 use serde::{Deserialize, Serialize};
 
+use super::host_setup::start_command;
 use super::read;
 
 /// The result of `doctor`.
@@ -102,15 +103,17 @@ pub async fn diagnose(config: &Config, path: &Path) -> Diagnosis {
             ),
         }
     }
-    let findings = doctor::run_checks(config, path)
+    let start = start_command(path, "start");
+    let findings = doctor::run_checks(config, path, &start)
         .await
         .into_iter()
         .map(|finding| Check {
             name: finding.name,
-            status: finding
-                .problem
-                .as_ref()
-                .map_or(Status::Ok, |_| Status::Fail),
+            status: match &finding.problem {
+                None => Status::Ok,
+                Some(_) if finding.is_warning => Status::Warn,
+                Some(_) => Status::Fail,
+            },
             message: finding.problem,
             config: path.to_owned(),
         });

@@ -168,3 +168,28 @@ fn config_flag(config: &Path) -> String {
         format!(" --config {}", config.display())
     }
 }
+
+/// Returns the command with which another node rejoins the one that `config` describes.
+/// `installed_count` is the number of configurations on this host.
+pub fn rejoin_command(config: &Path, installed_count: usize) -> String {
+    let mut command = "aegis-updates cluster join --join-token-file FILE".to_owned();
+    if installed_count > 1 {
+        command += &config_flag(&Path::new(DEFAULT_PATH).with_file_name("NODE.toml"));
+    } else if config != Path::new(DEFAULT_PATH) {
+        command += " --config CONFIG";
+    }
+    command
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejoin_command_selects_a_node_on_a_shared_host() {
+        let (default, other) = (Path::new(DEFAULT_PATH), Path::new("db1.toml"));
+        assert!(rejoin_command(default, 1).ends_with("FILE"));
+        assert!(rejoin_command(default, 4).ends_with(" --config /etc/aegis-updates/NODE.toml"));
+        assert!(rejoin_command(other, 0).ends_with(" --config CONFIG"));
+    }
+}

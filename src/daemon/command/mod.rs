@@ -42,7 +42,7 @@ use aegis_updates_server::config::check::check;
 use aegis_updates_server::config::database::Manager;
 use aegis_updates_server::config::load::load;
 use aegis_updates_server::config::{Config, LogFormat};
-use aegis_updates_server::daemon::adopt::AdoptOptions;
+use aegis_updates_server::daemon::adopt::{AdoptOptions, installed_paths};
 use aegis_updates_server::daemon::recover::Survivor;
 use aegis_updates_server::daemon::{Error, Options, bootstrap as setup, host, serve as daemon};
 use anyhow::{Context as _, anyhow};
@@ -50,7 +50,7 @@ pub use bootstrap::join;
 pub use compat::{init, run_database};
 use tracing_subscriber::EnvFilter;
 
-use self::host_setup::{adopt, start_command};
+use self::host_setup::{adopt, rejoin_command, start_command};
 use crate::config::command::read;
 
 /// Runs the parsed command line and returns its exit status.
@@ -321,13 +321,14 @@ fn recover(path: &Path, globals: &Globals) -> Exit {
         );
     }
     let start = start_command(path, "start");
+    let rejoin = rejoin_command(path, installed_paths().len());
     note!(
         "Recovered the cluster with this host as its only voter. Next steps:\n  \
          1. Start the daemon: `{start}`\n  \
          2. If a roll was running, pause it immediately: `aegis-updates plan pause`\n  \
          3. Remove every other member, including survivors: `aegis-updates cluster remove NODE`\n  \
          4. Rejoin each survivor: run `aegis-updates cluster join-token` here, then \
-         `aegis-updates cluster join --join-token-file FILE` there with its daemon stopped\n  \
+         `{rejoin}` there with its daemon stopped\n  \
          5. If a lost disk could still be read, rotate the CA: `aegis-updates cluster rotate-ca`"
     );
     Exit::Reached

@@ -14,7 +14,7 @@ mod plan_progress;
 mod updates;
 mod verdict;
 
-use aegis_updates_core::advice::wait_reasons;
+use aegis_updates_core::advice::quorum::no_quorum;
 use aegis_updates_core::advice::wait_reasons::Wait;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
@@ -138,7 +138,7 @@ pub struct SummaryInputs {
     pub hosts: Hosts,
     pub waits: Vec<Wait>,
     pub has_leader: bool,
-    /// Why a request to another member failed, if one did.
+    /// Why a request to another voter failed, if one did.
     pub peer_error: Option<String>,
     pub wall_ms: u64,
 }
@@ -149,10 +149,7 @@ impl Summary {
         if !inputs.has_leader {
             let unreachable = verdict::voters(state, &inputs).filter(|(_, reachable)| !reachable);
             let unreachable: Vec<&str> = unreachable.map(|(name, _)| name).collect();
-            inputs.waits = vec![wait_reasons::no_quorum(
-                &unreachable,
-                inputs.peer_error.as_deref(),
-            )];
+            inputs.waits = vec![no_quorum(state, &unreachable, inputs.peer_error.as_deref())];
         }
         let nodes: Vec<NodeState> = state
             .nodes

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use aegis_updates_api::client::Error;
-use aegis_updates_api::plan::PlanStatus;
+use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{
     CreatePlan, Execute, PlanRef, PlanResponse, PlanWriteResponse, Preview, Restorable, RollBack,
 };
@@ -84,10 +84,10 @@ pub(crate) async fn rollback(
                 );
                 return Err(Failure::usage(message));
             }
-            let message = plan.version.as_ref();
-            let message =
-                message.map_or_else(String::new, |version| format!(" (the update to {version})"));
-            confirm::yes_no(session, &format!("Roll back plan {id}{message}?"))?;
+            let nodes = nodes_to_roll_back(&plan);
+            let question = plan_question(id, plan.version.as_deref(), &nodes);
+            let question = with_downtime_warning(question, plan.strategy.hard_fork, &nodes);
+            confirm::yes_no(session, &question)?;
             id.clone()
         }
         (None, None) => {
@@ -117,7 +117,12 @@ pub(crate) async fn rollback(
             {
                 note!("warning: {warning}");
             }
-            if let Some(preview) = preview_restart(session, update).await {
+            let id = update.plan.to_string();
+            let response: Option<PlanResponse> = session.client.plan(&id).await.ok();
+            let hard_fork = response.map(|it| it.plan.strategy.hard_fork);
+            if let Some(hard_fork) = hard_fork
+                && let Some(preview) = preview_restart(session, update, hard_fork).await
+            {
                 let mut nodes = preview.waves.iter().flatten();
                 let warning = nodes.find_map(|it| it.handover_warning.as_ref());
                 if let Some(warning) =
@@ -129,11 +134,45 @@ pub(crate) async fn rollback(
                     note!("{line}");
                 }
             }
+            let nodes: Vec<&str> = update.back.iter().map(NodeName::as_str).collect();
+            let question = with_downtime_warning(question, hard_fork == Some(true), &nodes);
             confirm::yes_no(session, &question)?;
-            update.plan.to_string()
+            id
         }
     };
     request_rollback(session, &id, &data.into_rollback_request()).await
+}
+
+/// Returns the nodes that a rollback may change: all those of an active plan, and otherwise those
+/// that may still run a binary which the plan installed.
+fn nodes_to_roll_back(plan: &Plan) -> Vec<&str> {
+    let nodes = plan.nodes.iter().filter(|node| {
+        let binaries = node.target.as_ref().zip(node.rollback_target.as_ref());
+        plan.ended_at.is_none()
+            || binaries.is_some_and(|(new, old)| {
+                new.digest != old.digest && node.digest.is_none_or(|it| it == new.digest)
+            })
+    });
+    nodes.map(|node| node.node.as_str()).collect()
+}
+
+/// Returns the prompt for a plan other than the newest update.
+fn plan_question(id: &str, version: Option<&str>, nodes: &[&str]) -> String {
+    let update = version.map_or_else(String::new, |it| format!(" (the update to {it})"));
+    if nodes.is_empty() {
+        return format!("Roll back plan {id}{update}?");
+    }
+    format!("Roll back plan {id}{update} on {}?", format_names(nodes))
+}
+
+/// The rollback of a hard fork is also a hard fork.
+fn with_downtime_warning(question: String, hard_fork: bool, nodes: &[&str]) -> String {
+    if !hard_fork || nodes.is_empty() {
+        return question;
+    }
+    let nodes = format_names(nodes);
+    let warning = format!("rolling back a hard fork stops {nodes} at once, which causes downtime");
+    with_warnings(question, &[warning])
 }
 
 /// Runs `rollback --restore`. An update that is still active is cancelled first.
@@ -155,6 +194,7 @@ async fn restore(session: &Session, plan_id: Option<String>) -> CommandResult {
         "Roll back {version} on {} and restore the database backups taken for {id}?",
         format_names(&nodes)
     );
+    let question = with_downtime_warning(question, plan.strategy.hard_fork, &nodes);
     let mut cautions = vec![format!(
         "all writes to these nodes since the backups will be lost; {id} started at {started_at}"
     )];
@@ -351,14 +391,16 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
 }
 
 /// Previews a restart of the same nodes, which shows whether writes move and clients wait.
-async fn preview_restart(session: &Session, update: &NewestUpdate) -> Option<Preview> {
+async fn preview_restart(
+    session: &Session,
+    update: &NewestUpdate,
+    hard_fork: bool,
+) -> Option<Preview> {
     /// A slow host must not delay a rollback.
     const PREVIEW_TIMEOUT: Duration = Duration::from_secs(2);
-    let id = update.plan.to_string();
-    let PlanResponse { plan, .. } = session.client.plan(&id).await.ok()?;
     let body = CreatePlan {
         nodes: Some(update.back.iter().map(NodeName::to_string).collect()),
-        strategy: Some(serde_json::json!({ "hard_fork": plan.strategy.hard_fork })),
+        strategy: Some(serde_json::json!({ "hard_fork": hard_fork })),
         ..CreatePlan::new(Kind::Restart)
     };
     let preview = timeout(PREVIEW_TIMEOUT, session.client.preview_plan(&body)).await;
@@ -391,4 +433,26 @@ fn unreachable_host_warning(summary: &Summary, update: &NewestUpdate) -> Option<
         "the rollback waits for {awaited}, which is unreachable. To finish without it, run \
          `aegis-updates node mark-down {awaited} --reason TEXT`"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prompt_names_the_nodes_and_the_downtime_of_a_hard_fork() {
+        let nodes = ["a", "b"];
+        let question = plan_question("p-9", Some("0.3.0"), &nodes);
+        assert_eq!(
+            question,
+            "Roll back plan p-9 (the update to 0.3.0) on a, b?"
+        );
+        let prompt = with_downtime_warning(question.clone(), true, &nodes);
+        assert!(prompt.contains("stops a, b at once") && prompt.contains("downtime"));
+        assert!(prompt.ends_with(&question));
+        assert_eq!(
+            with_downtime_warning(question.clone(), false, &nodes),
+            question
+        );
+    }
 }

@@ -44,12 +44,16 @@ pub fn typed(skip_prompt: bool, warning: &str, name: &str) -> Result<(), Failure
         return Ok(());
     }
     let question = format!("{warning}\nType the cluster name ({name}) to confirm: ");
-    if prompt(&question, "")? == name && !name.is_empty() {
-        return Ok(());
-    }
-    Err(Failure::NotConfirmed(
-        "the name that you entered does not match the cluster name".to_owned(),
-    ))
+    check_name(&prompt(&question, "")?, name)
+}
+
+fn check_name(entered: &str, name: &str) -> Result<(), Failure> {
+    let why = match entered {
+        "" => "aborted",
+        _ if entered == name => return Ok(()),
+        _ => "the name that you entered does not match the cluster name",
+    };
+    Err(Failure::NotConfirmed(why.to_owned()))
 }
 
 fn require_terminal() -> Result<(), Failure> {
@@ -73,4 +77,18 @@ fn prompt(question: &str, choices: &str) -> Result<String, Failure> {
         Failure::NotConfirmed(format!("failed to read the confirmation: {error}"))
     })?;
     Ok(line.trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn empty_reply_aborts() {
+        let error = |entered: &str, name: &str| check_name(entered, name).unwrap_err().to_string();
+        assert!(error("", "c").ends_with("aborted"));
+        assert!(error("", "").ends_with("aborted"));
+        assert!(error("d", "c").contains("does not match"));
+        assert!(check_name("c", "c").is_ok());
+    }
 }

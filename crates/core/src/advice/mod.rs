@@ -18,6 +18,7 @@ pub(crate) mod hosts;
 mod mixed_versions;
 mod outage;
 mod paused;
+pub mod quorum;
 pub(crate) mod remedy;
 mod replaced_binaries;
 pub mod repository_expiry;

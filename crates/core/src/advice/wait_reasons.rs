@@ -53,27 +53,6 @@ pub fn no_leader(code: &str, why: &str) -> Wait {
         .help("on each unreachable host", "systemctl start aegis-updates")
 }
 
-/// `unreachable` lists the voters that did not respond, and `why` is the error from one member.
-pub fn no_quorum(unreachable: &[&str], why: Option<&str>) -> Wait {
-    let detail = if unreachable.is_empty() {
-        "all voters are reachable, but no leader has been elected yet".to_owned()
-    } else {
-        let why = why.map_or_else(String::new, |why| format!(" ({why})"));
-        format!("no response from {}{why}", format_names(unreachable))
-    };
-    Wait::new(WaitKind::Offer, "no_quorum", None, detail)
-        .then("plans continue when a majority of the voters is reachable")
-        .help("on each unreachable host", "systemctl start aegis-updates")
-        .help(
-            "if their addresses changed, once per node",
-            "aegis-updates cluster moved NODE HOST:PORT",
-        )
-        .help(
-            "only if a majority of the voters is permanently lost",
-            "aegis-updates cluster recover",
-        )
-}
-
 /// `voter` is the only voter, whose host must be up.
 pub(crate) fn two_nodes(voter: &str) -> Wait {
     let detail =

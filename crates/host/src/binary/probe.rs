@@ -162,18 +162,31 @@ fn describe_exit(status: ExitStatus) -> String {
     }
 }
 
-/// Returns the end of the captured output.
+/// Returns an excerpt from the end of the captured output.
 fn output_tail(output: &File) -> String {
     let length = output.metadata().map_or(0, |metadata| metadata.len());
     let mut bytes = vec![0; OUTPUT_MAX];
     let start = length.saturating_sub(OUTPUT_MAX as u64);
     let bytes_read = output.read_at(&mut bytes, start).unwrap_or_default();
     bytes.truncate(bytes_read);
-    let text = String::from_utf8_lossy(&bytes).trim().to_owned();
-    if text.is_empty() {
-        "no output".to_owned()
-    } else {
-        text
+    let text = String::from_utf8_lossy(&bytes);
+    match text.trim_end().split_once('\n') {
+        // The read may have started in mid-line.
+        Some((_, rest)) if start > 0 => excerpt(rest),
+        _ => excerpt(&text),
+    }
+}
+
+/// Returns at most four lines. The cause comes first before a usage text, and last in a log.
+fn excerpt(text: &str) -> String {
+    let lines = text.lines().map(str::trim);
+    let lines: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
+    match lines.as_slice() {
+        [] => "no output".to_owned(),
+        [first, second, _, .., penultimate, last] => {
+            format!("{first}\n{second} […]\n{penultimate}\n{last}")
+        }
+        all => all.join("\n"),
     }
 }
 
@@ -252,5 +265,12 @@ mod tests {
         let script = format!("head -c 100M /dev/zero > {}", file.display());
         probe(&script, TEST_TIMEOUT).await.unwrap_err();
         assert!(std::fs::metadata(&file).unwrap().len() <= 16 << 20);
+    }
+
+    #[test]
+    fn excerpt_has_at_most_four_lines() {
+        assert_eq!(excerpt(" \n"), "no output");
+        assert_eq!(excerpt("1\n\n2\n3\n4\n"), "1\n2\n3\n4");
+        assert_eq!(excerpt("1\n2\n3\n4\n5\n"), "1\n2 […]\n4\n5");
     }
 }

@@ -42,7 +42,7 @@ use super::{clone_check, damage, host, login};
 use crate::config::check::{check, host_is_local};
 use crate::config::database::{Adapter, Manager};
 use crate::config::load::load;
-use crate::config::{Config, DEFAULT_PATH};
+use crate::config::{Config, DEFAULT_PATH, Listen};
 
 /// The minimum free space for the Raft log, releases and backups.
 const FREE_BYTES_MIN: u64 = 1 << 30;
@@ -55,16 +55,19 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Finding {
     pub name: String,
     pub problem: Option<String>,
+    /// Whether the problem leaves the exit status unchanged.
+    pub is_warning: bool,
 }
 
-/// Runs every check. Some of them block.
-pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
+/// Runs every check. Some of them block. `start_command` starts this node's daemon.
+pub async fn run_checks(config: &Config, path: &Path, start_command: &str) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut report = |report: &str, problem: Option<String>| {
         let report = report.to_owned();
         findings.push(Finding {
             name: report,
             problem,
+            is_warning: false,
         });
     };
     // The configuration and the listen addresses.
@@ -164,10 +167,6 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
             )
         }),
     );
-    if let Some(identity) = &identity {
-        report("daemon", check_daemon(config, path, identity).await);
-        report("quorum", check_quorum(config).await);
-    }
     // The process manager must be supported, and must report the database as running.
     let port = host::port(config).unwrap_or_default();
     let pid = proc::find_database(&installed, port);
@@ -176,15 +175,42 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
         unsupported => unsupported,
     };
     report("process manager", manager_problem);
+    if let Some(identity) = &identity {
+        let problem = check_daemon(config, path, identity).await;
+        if is_daemon_running(config) {
+            report("daemon", problem);
+            report("quorum", check_quorum(config).await);
+        } else {
+            findings.extend(stopped_daemon_findings(problem, start_command));
+        }
+    }
     // Never pass a host that `status` flags, whatever the reason.
     let has_passed = findings.iter().all(|finding| finding.problem.is_none());
     if has_passed && let Some(problem) = check_status(config).await {
         findings.push(Finding {
             name: "status".to_owned(),
             problem: Some(problem),
+            is_warning: false,
         });
     }
     findings
+}
+
+/// A stopped daemon is only a warning, because `doctor` also runs between `cluster join` and the
+/// first start. A `problem` from `check_daemon` is still a failure.
+fn stopped_daemon_findings(problem: Option<String>, start_command: &str) -> [Finding; 2] {
+    [
+        Finding {
+            name: "daemon".to_owned(),
+            is_warning: problem.is_none(),
+            problem: problem.or_else(|| Some(format!("it is not running. Run `{start_command}`"))),
+        },
+        Finding {
+            name: "quorum".to_owned(),
+            is_warning: true,
+            problem: Some("not checked, because the daemon is not running".to_owned()),
+        },
+    ]
 }
 
 /// Checks that the programs of hooks and commands exist. They change the database, so none is run.
@@ -326,10 +352,13 @@ fn run_host_checks(config: &Config, path: &Path, mut report: impl FnMut(&str, Op
         &format!("disk space in {}", dirs.data_dir.display()),
         check_disk_space(&dirs.data_dir),
     );
-    // Members that reach each other only on loopback are on one machine, and share its clock.
-    let listen = &config.listen;
-    let has_other_hosts = !listen.members.ip().is_loopback() || listen.members_advertised.is_some();
-    report("clock", has_other_hosts.then(check_clock).flatten());
+    let needs_clock = needs_synchronized_clock(&config.listen);
+    report("clock", needs_clock.then(check_clock).flatten());
+}
+
+/// Members that reach each other only on loopback are on one machine, and share its clock.
+fn needs_synchronized_clock(listen: &Listen) -> bool {
+    !listen.members.ip().is_loopback() || listen.members_advertised.is_some()
 }
 
 /// Returns whether this process is the daemon under its unit, or a `doctor` in the same sandbox.
@@ -486,7 +515,7 @@ async fn check_process_manager(config: &Config, path: &Path) -> Option<String> {
     }
 }
 
-/// Asks the local daemon whether it is in contact with a majority. Passes if no daemon is running.
+/// Asks the local daemon whether it is in contact with a majority.
 async fn check_quorum(config: &Config) -> Option<String> {
     let client = local_client(config, Some(Consistency::Local))?;
     // Starting the other daemons does not help after a restore, so report that cause first.
@@ -597,5 +626,39 @@ fn check_manager_supported(pid: u32) -> Option<String> {
             "the database is managed by `{program}`. Set database.manager = \"command\" and configure database.commands"
         )),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stopped_daemon_is_a_warning_and_hides_no_failure() {
+        let start = "systemctl start aegis-updates@db1";
+        let [daemon, quorum] = stopped_daemon_findings(None, start);
+        assert!(daemon.is_warning && daemon.problem.unwrap().contains(start));
+        assert!(quorum.is_warning && quorum.problem.unwrap().starts_with("not checked"));
+        let [daemon, _] = stopped_daemon_findings(Some("cloned".to_owned()), start);
+        assert!(!daemon.is_warning);
+        assert_eq!(daemon.problem.as_deref(), Some("cloned"));
+    }
+
+    #[test]
+    fn members_on_loopback_need_no_synchronized_clock() {
+        for (members, advertised, expected) in [
+            ("127.0.0.1:7461", None, false),
+            ("[::1]:7461", None, false),
+            ("127.0.0.1:7461", Some("db1:7461"), true),
+            ("0.0.0.0:7461", None, true),
+            ("192.0.2.1:7461", None, true),
+        ] {
+            let listen = Listen {
+                members: members.parse().unwrap(),
+                members_advertised: advertised.map(str::to_owned),
+                ..Listen::default()
+            };
+            assert_eq!(needs_synchronized_clock(&listen), expected, "{listen:?}");
+        }
     }
 }

@@ -32,7 +32,10 @@ const LOCK_PATH: &str = "/run/aegis-updates.set-up.lock";
 pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> {
     let _lock = lock().map_err(|message| fail(Exit::Refused, message))?;
     let Adoption {
-        configs, left_out, ..
+        configs,
+        left_out,
+        warnings,
+        ..
     } = adopt::adopt(options).map_err(|message| fail(Exit::Refused, message))?;
     refuse_overwrite(&configs)?;
     if configs
@@ -45,6 +48,9 @@ pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> 
     note!("{}", text::plan(&nodes, &left_out));
     for line in configs.iter().flat_map(|config| &config.install_note) {
         note!("{line}");
+    }
+    for warning in &warnings {
+        note!("warning: {warning}");
     }
     aegis_updates_cli::ask(globals.yes, "Continue?").map_err(|failure| failure.report())?;
 

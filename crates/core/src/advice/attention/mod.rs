@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use self::nodes::{changed_settings, node_wait, observe_only_wait, settings_wait};
 use self::releases::{disputed_release_waits, new_release_wait, revoked_release_waits};
 use self::versions::{failed_rollback_wait, mixed_versions_wait};
-use super::hosts::unreachable_wait;
+use super::hosts::{shares_host, unreachable_wait};
 use super::remedy::Remedy;
 use super::wait_reasons::{Help, Wait, WaitKind};
 use super::{
@@ -29,7 +29,6 @@ use crate::base::text::format_names;
 use crate::decision::ca_rotation::lagging_members;
 use crate::decision::decide::decide;
 use crate::decision::rollout::is_reachable;
-use crate::fleet::node::Node;
 use crate::fleet::view::ClusterView;
 use crate::plans::gates::Gate;
 use crate::plans::plan::{Plan, Status};
@@ -118,21 +117,12 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
 }
 
 /// Names the instance in each suggestion to start a daemon that shares its host with others.
-/// `adopt` runs those from a template unit.
 fn name_unit_instances(state: &State, waits: &mut [Wait]) {
-    fn host_of(node: &Node) -> Option<&str> {
-        node.peer.rsplit_once(':').map(|(host, _)| host)
-    }
     for help in waits.iter_mut().flat_map(|wait| &mut wait.help) {
-        let Some(Remedy::StartDaemon(name)) = &help.remedy else {
-            continue;
-        };
-        let Some(node) = state.nodes.get(name) else {
-            continue;
-        };
-        let mut others = state.nodes.values().filter(|it| it.name != node.name);
-        if others.any(|other| host_of(other) == host_of(node)) {
-            help.command += &format!("@{}", node.name);
+        if let Some(Remedy::StartDaemon(name)) = &help.remedy
+            && shares_host(state, name.as_str())
+        {
+            help.command += &format!("@{name}");
         }
     }
 }

@@ -8,6 +8,7 @@
 use super::fixture::{Fixture, name};
 use crate::advice::attention::explain;
 use crate::advice::hosts::host_working_wait;
+use crate::advice::quorum::no_quorum;
 use crate::advice::remedy::Remedy;
 use crate::advice::wait_reasons::{Wait, WaitKind, plan_detail};
 use crate::base::digest::Digest;
@@ -575,4 +576,14 @@ fn delayed_rollback_names_the_earlier_step_and_the_health_error() {
         host_working_wait(&fixture.state, &fixture.view, &plan, &node).detail,
         "n2 is waiting to roll back, because it is still restarting; its health check fails: timed out"
     );
+}
+
+#[test]
+fn no_quorum_names_the_units_on_a_shared_host() {
+    let fixture = Fixture::with_nodes(3);
+    let wait = no_quorum(&fixture.state, &["n2", "n3"], None);
+    let advised = commands(&wait);
+    assert_eq!(advised[0], "systemctl start aegis-updates@n2");
+    assert_eq!(advised[1], "systemctl start aegis-updates@n3");
+    assert!(advised[3].contains("cluster recover --config "));
 }

@@ -39,7 +39,7 @@ use super::dependents::Dependents;
 use super::launch::Launch;
 use super::{
     Declared, Error, FAILURE_LOG_LINES, ProcessIdentity, ProcessManager, ServiceChange,
-    ServiceNeeds, StopMethod, format_failure,
+    ServiceNeeds, StopMethod, format_failure, with_age_notice,
 };
 use crate::installation::install::Install;
 use crate::system::mutex::MutexExt as _;
@@ -184,7 +184,7 @@ impl ProcessManager for ExternalManager {
             let cached = self.cache().status.clone();
             if let Some((_, status)) = cached {
                 let log = self.log_tail(FAILURE_LOG_LINES).await.unwrap_or_default();
-                causes.extend(format_failure(status.last_exit, &log));
+                causes.extend(format_failure(status.last_exit, &with_age_notice(log)));
             }
             (!causes.is_empty()).then(|| causes.join("; "))
         })

@@ -12,6 +12,7 @@ mod discovery;
 mod ecosystem;
 mod naming;
 mod node;
+mod one_way_peers;
 mod ports;
 mod profile;
 mod selection;
@@ -75,6 +76,8 @@ pub struct Adoption {
     pub configs: Vec<GeneratedConfig>,
     /// The ports of the databases that `--set-up` does not include.
     pub left_out: Vec<u16>,
+    /// The warnings about one-way peers. Empty without `--set-up`, where a peer can be remote.
+    pub warnings: Vec<String>,
 }
 
 /// The addresses of a new daemon.
@@ -113,6 +116,17 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<Adoption> {
         });
     let mut ports = Ports::of(&installed);
     let names = naming::assign(&databases, options, &installed)?;
+    let mut replicas = Vec::new();
+    if options.set_up {
+        for (database, (name, _)) in databases.iter().zip(&names) {
+            replicas.push(one_way_peers::Replica {
+                name,
+                port: database.port,
+                peers: CommandLine::of(&database.launch).peers,
+            });
+        }
+    }
+    let warnings = one_way_peers::warnings(&replicas);
     let configs = databases.iter().zip(names).map(|(database, (name, path))| {
         let existing = load::load(&path, []).ok().filter(|config| {
             describes(config, database)
@@ -153,7 +167,11 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<Adoption> {
         generate(database, detected, path, existing.is_some(), &network)
     });
     let configs = configs.collect::<anyhow::Result<_>>()?;
-    Ok(Adoption { configs, left_out })
+    Ok(Adoption {
+        configs,
+        left_out,
+        warnings,
+    })
 }
 
 /// Returns whether the configuration has the database's port and binary.

@@ -46,6 +46,7 @@ impl StatusService for MemberService {
             None if outdated || restored.is_empty() => None,
             None => restores::lost_majority(node, &names(&view.voters), &restored),
         };
+        let voters: Vec<u64> = view.voters.iter().copied().collect();
         RaftStatus {
             leader: view.leader.filter(|_| has_contact).map(MemberId),
             term: view.term,
@@ -55,7 +56,7 @@ impl StatusService for MemberService {
             quorum_ack_age_ms: view.quorum_ack_age.map(millis),
             applied: view.last_applied.unwrap_or(0),
             changing: view.membership_changing,
-            lost: self.replica.member().unreachable_reason(),
+            lost: self.replica.member().unreachable_reason(&voters),
             outdated,
             diverged: history.diverged_at.is_some(),
             restored,

@@ -1,0 +1,43 @@
+//! The advice for a cluster that has no quorum.
+
+use super::hosts::shares_host;
+use super::wait::{Wait, WaitKind};
+use crate::base::text::format_names;
+use crate::state_machine::state::State;
+
+/// `unreachable` lists the voters that did not respond, and `why` is the error from one voter.
+pub fn no_quorum(state: &State, unreachable: &[&str], why: Option<&str>) -> Wait {
+    let detail = if unreachable.is_empty() {
+        "all voters are reachable, but no leader has been elected yet".to_owned()
+    } else {
+        let why = why.map_or_else(String::new, |why| format!(" ({why})"));
+        format!("no response from {}{why}", format_names(unreachable))
+    };
+    let mut wait = Wait::new(WaitKind::Offer, "no_quorum", None, detail)
+        .then("plans continue when a majority of the voters is reachable");
+    let mut recover = "aegis-updates cluster recover".to_owned();
+    if state
+        .nodes
+        .keys()
+        .any(|name| shares_host(state, name.as_str()))
+    {
+        recover += " --config /etc/aegis-updates/SURVIVOR.toml";
+        for name in unreachable {
+            let mut start = "systemctl start aegis-updates".to_owned();
+            if shares_host(state, name) {
+                start += &format!("@{name}");
+            }
+            wait = wait.help(format!("on the host of {name}"), start);
+        }
+    } else {
+        wait = wait.help("on each unreachable host", "systemctl start aegis-updates");
+    }
+    wait.help(
+        "if their addresses changed, once per node",
+        "aegis-updates cluster moved NODE HOST:PORT",
+    )
+    .help(
+        "only if a majority of the voters is permanently lost",
+        recover,
+    )
+}
