@@ -117,7 +117,7 @@ pub async fn diagnose(config: &Config, path: &Path) -> Diagnosis {
             message: finding.problem,
             config: path.to_owned(),
         });
-    let warnings = doctor::warnings(config)
+    let warnings = doctor::warnings(config, path)
         .await
         .into_iter()
         .map(|(name, warning)| Check {

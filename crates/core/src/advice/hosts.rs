@@ -183,16 +183,3 @@ pub(crate) fn unreachable_wait(
     let wait = wait_reasons::host_unreachable(name, next, can_be_skipped);
     wait.since(unreachable_for).within(left_ms)
 }
-
-/// Returns whether another node's daemon has the same host. `adopt` runs such daemons as instances
-/// of a template unit, each with its own configuration file.
-pub(super) fn shares_host(state: &State, name: &str) -> bool {
-    fn host_of(address: &str) -> Option<&str> {
-        address.rsplit_once(':').map(|(host, _)| host)
-    }
-    let Some(node) = state.nodes.values().find(|it| it.name.as_str() == name) else {
-        return false;
-    };
-    let mut others = state.nodes.values().filter(|it| it.name != node.name);
-    others.any(|other| host_of(&other.peer) == host_of(&node.peer))
-}

@@ -3,6 +3,7 @@
 //! If the plan would pause again immediately, the suggestions address the obstacle instead of
 //! offering to resume.
 
+use super::daemon_unit::UnitAction;
 use super::remedy::Remedy;
 use super::wait_reasons;
 use super::wait_reasons::{Wait, describe_plan, target_versions};
@@ -151,7 +152,7 @@ fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
         wait = wait
             .suggest(
                 format!("on {node}, if the host is up (then check the status again)"),
-                Remedy::StartDaemon(node.clone()),
+                Remedy::DaemonUnit(UnitAction::Start, Some(node.clone())),
             )
             .help_lost_host(node);
     }

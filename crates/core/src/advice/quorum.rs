@@ -1,6 +1,6 @@
 //! The advice for a cluster that has no quorum.
 
-use super::hosts::shares_host;
+use super::daemon_unit::{UnitAction, has_shared_host, shares_host};
 use super::wait::{Wait, WaitKind};
 use crate::base::text::format_names;
 use crate::state_machine::state::State;
@@ -16,21 +16,17 @@ pub fn no_quorum(state: &State, unreachable: &[&str], why: Option<&str>) -> Wait
     let mut wait = Wait::new(WaitKind::Offer, "no_quorum", None, detail)
         .then("plans continue when a majority of the voters is reachable");
     let mut recover = "aegis-updates cluster recover".to_owned();
-    if state
-        .nodes
-        .keys()
-        .any(|name| shares_host(state, name.as_str()))
-    {
+    if has_shared_host(state) {
         recover += " --config /etc/aegis-updates/SURVIVOR.toml";
         for name in unreachable {
-            let mut start = "systemctl start aegis-updates".to_owned();
+            let mut start = UnitAction::Start.command().to_owned();
             if shares_host(state, name) {
                 start += &format!("@{name}");
             }
             wait = wait.help(format!("on the host of {name}"), start);
         }
     } else {
-        wait = wait.help("on each unreachable host", "systemctl start aegis-updates");
+        wait = wait.help_unit("on each unreachable host", UnitAction::Start);
     }
     wait.help(
         "if their addresses changed, once per node",

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use super::daemon_unit::UnitAction;
 use super::wait::Help;
 use crate::base::ids::{NodeName, PlanId};
 
@@ -31,7 +32,8 @@ pub(crate) enum Remedy {
     Restore(PlanId),
     RetryNode(NodeName),
     RemoveNode(NodeName),
-    StartDaemon(NodeName),
+    /// Acts on the unit of a node's daemon. Without a node, the suggestion's text selects them.
+    DaemonUnit(UnitAction, Option<NodeName>),
 }
 
 impl Remedy {
@@ -76,7 +78,7 @@ impl fmt::Display for Remedy {
             Self::Restore(plan) => format!("rollback {plan} --restore"),
             Self::RetryNode(node) => format!("node retry {node}"),
             Self::RemoveNode(node) => format!("cluster remove {node}"),
-            Self::StartDaemon(_) => return f.write_str("systemctl start aegis-updates"),
+            Self::DaemonUnit(action, _) => return f.write_str(action.command()),
         };
         write!(f, "aegis-updates {arguments}")
     }

@@ -1,5 +1,6 @@
 //! What a member reports after hosts were restored from older copies of their data directories.
 
+use super::daemon_unit::UnitAction;
 use super::wait::{JOIN_TOKEN_COMMAND, Wait};
 use crate::base::ids::NodeName;
 use crate::base::text::format_names;
@@ -52,9 +53,9 @@ pub fn restored_peer(peer: &NodeName) -> Wait {
 }
 
 fn help_recover(wait: Wait, host: &str) -> Wait {
-    wait.help("first, on every host", "systemctl stop aegis-updates")
+    wait.help_unit("first, on every host", UnitAction::Stop)
         .help(format!("on {host}"), "aegis-updates cluster recover")
-        .help("then, there", "systemctl start aegis-updates")
+        .help_unit("then, there", UnitAction::Start)
         .help(
             "there, for each other node",
             "aegis-updates cluster remove NODE",
@@ -64,10 +65,7 @@ fn help_recover(wait: Wait, host: &str) -> Wait {
             "on each other host",
             "aegis-updates cluster join --join-token-file FILE",
         )
-        .help(
-            "finally, on each other host",
-            "systemctl start aegis-updates",
-        )
+        .help_unit("finally, on each other host", UnitAction::Start)
 }
 
 fn list(nodes: &[NodeName]) -> String {

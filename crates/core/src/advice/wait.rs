@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::daemon_unit::UnitAction;
 use super::remedy::Remedy;
 use crate::base::ids::{NodeName, PlanId};
 
@@ -165,6 +166,11 @@ impl Wait {
         self
     }
 
+    /// Suggests a command for the units of the daemons that `when` describes.
+    pub fn help_unit(self, when: &str, action: UnitAction) -> Self {
+        self.suggest(when, Remedy::DaemonUnit(action, None))
+    }
+
     /// Suggests rolling forward, for an irreversible plan that can no longer be rolled back.
     pub fn help_roll_forward(self) -> Self {
         self.suggest("to roll forward to a newer release", Remedy::RollForward)
@@ -174,7 +180,7 @@ impl Wait {
     pub fn help_unreachable_host(self, node: &NodeName) -> Self {
         self.suggest(
             format!("on {node}, if the host is up"),
-            Remedy::StartDaemon(node.clone()),
+            Remedy::DaemonUnit(UnitAction::Start, Some(node.clone())),
         )
         .help_lost_host(node)
     }

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 
 use semver::Version;
 
+use super::daemon_unit::UnitAction;
 use super::remedy::Remedy;
 use super::wait::JOIN_TOKEN_COMMAND;
 pub use super::wait::{Help, Wait, WaitKind};
@@ -50,7 +51,7 @@ pub fn no_leader(code: &str, why: &str) -> Wait {
     let detail = format!("no leader is available: {why}");
     Wait::new(WaitKind::Passing, code, None, detail)
         .then("the plan continues when a majority of the voters is reachable")
-        .help("on each unreachable host", "systemctl start aegis-updates")
+        .help_unit("on each unreachable host", UnitAction::Start)
 }
 
 /// `voter` is the only voter, whose host must be up.
@@ -537,9 +538,9 @@ pub fn ca_rotation(phase: Phase, lagging: &[&NodeName]) -> Wait {
     match lagging.first() {
         None => wait,
         Some(node) => wait
-            .help(
+            .suggest(
                 format!("on {node}, to find the cause"),
-                "journalctl -u aegis-updates",
+                Remedy::DaemonUnit(UnitAction::ShowLog, Some(NodeName::clone(node))),
             )
             .help(
                 "if a member is permanently lost",

@@ -4,12 +4,12 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use aegis_updates_api::summary::{Summary, Verdict};
+use aegis_updates_core::advice::daemon_unit::UnitAction;
 use aegis_updates_core::advice::wait_reasons::{Wait, WaitKind};
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_raft::pki::{self, Credentials};
 
 const WARNING_PERIOD_MS: u64 = 30 * 86_400_000;
-const RESTART: &str = "systemctl restart aegis-updates";
 const ROTATE: &str = "aegis-updates cluster rotate-ca";
 
 /// When each certificate expires, in Unix milliseconds. A chain expires with its earliest one.
@@ -47,8 +47,11 @@ impl Expiries {
         let mut waits = Vec::new();
         if let Some(wait) = warning("the cluster's CA certificate", self.ca, now_ms) {
             waits.push(if wait.kind == WaitKind::NeedsPerson {
-                wait.help("to reconnect the members, once on every host", RESTART)
-                    .help("then, to replace the CA", ROTATE)
+                wait.help_unit(
+                    "to reconnect the members, once on every host",
+                    UnitAction::Restart,
+                )
+                .help("then, to replace the CA", ROTATE)
             } else {
                 wait.help("to replace it before the quorum is lost", ROTATE)
             });
@@ -59,7 +62,7 @@ impl Expiries {
             .filter(|at_ms| self.ca.is_none_or(|ca| *at_ms < ca));
         if let Some(wait) = warning("this member's certificate", member, now_ms) {
             waits.push(if wait.kind == WaitKind::NeedsPerson {
-                wait.help("to renew it, on its host", RESTART)
+                wait.help_unit("to renew it, on its host", UnitAction::Restart)
             } else {
                 wait.then("it is renewed automatically when a voter is reachable")
             });

@@ -1,5 +1,8 @@
 //! Handles the expiry of the certificate files: the renewal at startup, and the `doctor` check.
 
+use std::path::Path;
+
+use aegis_updates_core::advice::daemon_unit::name_instances;
 use aegis_updates_core::advice::wait_reasons::WaitKind;
 use aegis_updates_core::base::address::host_of;
 use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
@@ -7,6 +10,7 @@ use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
 use super::bootstrap::wall_now;
 use super::data_directory::DataDirectory;
 use super::identity::Identity;
+use super::systemd_unit::instance_name;
 use crate::config::Config;
 use crate::control::certificate_expiry::{Expiries, unix_ms};
 
@@ -45,9 +49,10 @@ fn try_renew(config: &Config, identity: &Identity) -> Result<(), pki::Error> {
 
 /// Describes the certificates that have expired (`NeedsPerson`) or expire within 30 days (`Offer`).
 /// Needs no daemon.
-pub(super) fn describe(config: &Config, kind: WaitKind) -> Option<String> {
+pub(super) fn describe(config: &Config, path: &Path, kind: WaitKind) -> Option<String> {
     let mut parts = Vec::new();
-    let waits = read_expiries(config).warnings(unix_ms(wall_now()));
+    let mut waits = read_expiries(config).warnings(unix_ms(wall_now()));
+    name_instances(&mut waits, |_| instance_name(path).is_some());
     for wait in waits.into_iter().filter(|wait| wait.kind == kind) {
         parts.push(wait.detail);
         parts.extend(wait.next);

@@ -143,7 +143,7 @@ pub async fn run_checks(config: &Config, path: &Path, start_command: &str) -> Ve
     );
     report(
         "certificate expiry",
-        super::certificates::describe(config, WaitKind::NeedsPerson),
+        super::certificates::describe(config, path, WaitKind::NeedsPerson),
     );
     let identity = identity.ok().flatten();
     let cluster = identity.as_ref().map(|identity| identity.cluster.clone());
@@ -291,7 +291,7 @@ pub(crate) fn configured_checks(path: PathBuf) -> impl Fn() -> BoxFuture<'static
 }
 
 /// Returns the risks that are not failures, as a name and a description.
-pub async fn warnings(config: &Config) -> Vec<(&'static str, String)> {
+pub async fn warnings(config: &Config, path: &Path) -> Vec<(&'static str, String)> {
     let pid = proc::find_database(
         &config.database.install(),
         host::port(config).unwrap_or_default(),
@@ -312,7 +312,7 @@ pub async fn warnings(config: &Config) -> Vec<(&'static str, String)> {
         let releases: Releases = client.releases().await.ok()?;
         releases.url.is_none().then_some(warning)
     };
-    let expiring = super::certificates::describe(config, WaitKind::Offer);
+    let expiring = super::certificates::describe(config, path, WaitKind::Offer);
     let setup = super::database_setup::warnings(config, pid).await;
     let vault = super::database_setup::vault_warning(config, pid).await;
     let warnings = [

@@ -17,7 +17,8 @@ use std::collections::BTreeSet;
 use self::nodes::{changed_settings, node_wait, observe_only_wait, settings_wait};
 use self::releases::{disputed_release_waits, new_release_wait, revoked_release_waits};
 use self::versions::{failed_rollback_wait, mixed_versions_wait};
-use super::hosts::{shares_host, unreachable_wait};
+use super::daemon_unit::name_shared_instances;
+use super::hosts::unreachable_wait;
 use super::remedy::Remedy;
 use super::wait_reasons::{Help, Wait, WaitKind};
 use super::{
@@ -111,20 +112,9 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     outage::escalate_stuck_waits(view, &mut waits);
     waits.splice(0..0, outage::wait(state, view));
     down_hosts::suggest_mark_down(state, view, &mut waits);
-    name_unit_instances(state, &mut waits);
+    name_shared_instances(state, &mut waits);
     waits.sort_by_key(|wait| wait.kind);
     waits
-}
-
-/// Names the instance in each suggestion to start a daemon that shares its host with others.
-fn name_unit_instances(state: &State, waits: &mut [Wait]) {
-    for help in waits.iter_mut().flat_map(|wait| &mut wait.help) {
-        if let Some(Remedy::StartDaemon(name)) = &help.remedy
-            && shares_host(state, name.as_str())
-        {
-            help.command += &format!("@{name}");
-        }
-    }
 }
 
 /// Adds a notice for each active irreversible plan. Past the point of no return, it also removes

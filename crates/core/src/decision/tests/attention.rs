@@ -7,9 +7,11 @@
 
 use super::fixture::{Fixture, name};
 use crate::advice::attention::explain;
+use crate::advice::daemon_unit::name_shared_instances;
 use crate::advice::hosts::host_working_wait;
 use crate::advice::quorum::no_quorum;
 use crate::advice::remedy::Remedy;
+use crate::advice::restores::diverged;
 use crate::advice::wait_reasons::{Wait, WaitKind, plan_detail};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
@@ -586,4 +588,18 @@ fn no_quorum_names_the_units_on_a_shared_host() {
     assert_eq!(advised[0], "systemctl start aegis-updates@n2");
     assert_eq!(advised[1], "systemctl start aegis-updates@n3");
     assert!(advised[3].contains("cluster recover --config "));
+}
+
+#[test]
+fn recovery_advice_names_instances_only_on_a_shared_host() {
+    for (nodes, unit) in [(1, "aegis-updates"), (3, "aegis-updates@NODE")] {
+        let fixture = Fixture::with_nodes(nodes);
+        let mut waits = [diverged(&name(1), &[], 5, 9)];
+        name_shared_instances(&fixture.state, &mut waits);
+        name_shared_instances(&fixture.state, &mut waits);
+        let mut advised = commands(&waits[0]);
+        advised.retain(|command| command.starts_with("systemctl"));
+        let expected = ["stop", "start", "start"].map(|verb| format!("systemctl {verb} {unit}"));
+        assert_eq!(advised, expected);
+    }
 }

@@ -9,6 +9,7 @@ use aegis_updates_api::cluster::{
 };
 use aegis_updates_api::summary::{Summary, SummaryInputs};
 use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::advice::daemon_unit::name_shared_instances;
 use aegis_updates_core::advice::restores;
 use aegis_updates_core::advice::wait_reasons;
 use aegis_updates_core::advice::wait_reasons::REPLACING_CA;
@@ -113,7 +114,9 @@ async fn summary(call: Call) -> Result<Summary, Problem> {
     if !has_leader {
         summary.waits.extend(restored);
     }
-    Ok(expiries.annotate(summary, core.wall_ms()))
+    let mut summary = expiries.annotate(summary, core.wall_ms());
+    name_shared_instances(&state_read.state, &mut summary.waits);
+    Ok(summary)
 }
 
 /// Raises the cluster version permanently. Daemons that do not support the new version can no

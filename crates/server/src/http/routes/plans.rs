@@ -8,6 +8,7 @@ use aegis_updates_api::plans::{
     CreatePlan, DryRunOutcome, DryRunResponse, ExplainedWait, Explanation, PlanNodes, PlanResponse,
     Plans, Preview,
 };
+use aegis_updates_core::advice::daemon_unit::name_shared_instances;
 use aegis_updates_core::advice::wait_reasons::Wait;
 use aegis_updates_core::advice::{attention, wait_reasons};
 use aegis_updates_core::base::ids::{NodeName, PlanId};
@@ -154,6 +155,7 @@ async fn explain(call: Call) -> Result<Explanation, Problem> {
         _ => {
             let mut waits = current_waits(&call, state_read.stale_ms.is_some()).await?;
             waits.retain(|wait| wait.plan.is_none_or(|plan| plan == id));
+            name_shared_instances(&state_read.state, &mut waits);
             waits
         }
     };

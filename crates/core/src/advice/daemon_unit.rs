@@ -1,0 +1,67 @@
+//! The suggested commands for a daemon's systemd unit. `adopt` runs daemons that share a host as
+//! instances of a template unit.
+
+use std::collections::BTreeSet;
+
+use super::remedy::Remedy;
+use super::wait::Wait;
+use crate::base::address::host_of;
+use crate::base::ids::NodeName;
+use crate::state_machine::state::State;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum UnitAction {
+    Start,
+    Stop,
+    Restart,
+    ShowLog,
+}
+
+impl UnitAction {
+    /// Returns the command line for a daemon that is alone on its host.
+    pub(super) const fn command(self) -> &'static str {
+        match self {
+            Self::Start => "systemctl start aegis-updates",
+            Self::Stop => "systemctl stop aegis-updates",
+            Self::Restart => "systemctl restart aegis-updates",
+            Self::ShowLog => "journalctl -u aegis-updates",
+        }
+    }
+}
+
+/// Adds the instance to each suggested unit whose daemon shares its host. Idempotent.
+pub fn name_shared_instances(state: &State, waits: &mut [Wait]) {
+    name_instances(waits, |node| match node {
+        Some(node) => shares_host(state, node),
+        None => has_shared_host(state),
+    });
+}
+
+/// Adds the instance to each suggested unit for which `is_instance` holds. A suggestion that is not
+/// for one particular node gets the placeholder `NODE`.
+pub fn name_instances(waits: &mut [Wait], is_instance: impl Fn(Option<&str>) -> bool) {
+    for help in waits.iter_mut().flat_map(|wait| &mut wait.help) {
+        let Some(Remedy::DaemonUnit(action, node)) = &help.remedy else {
+            continue;
+        };
+        let node = node.as_ref().map(NodeName::as_str);
+        if is_instance(node) {
+            help.command = format!("{}@{}", action.command(), node.unwrap_or("NODE"));
+        }
+    }
+}
+
+pub(super) fn has_shared_host(state: &State) -> bool {
+    let hosts = state.nodes.values().map(|node| host_of(&node.peer));
+    hosts.collect::<BTreeSet<_>>().len() < state.nodes.len()
+}
+
+/// Returns whether another node's daemon has the same host.
+pub(super) fn shares_host(state: &State, name: &str) -> bool {
+    let Some(node) = state.nodes.values().find(|it| it.name.as_str() == name) else {
+        return false;
+    };
+    let mut others = state.nodes.values().filter(|it| it.name != node.name);
+    others.any(|other| host_of(&other.peer) == host_of(&node.peer))
+}
