@@ -210,6 +210,25 @@ fn only_the_verified_binary_turns_the_checks_off() {
 }
 
 #[test]
+fn release_without_routes_fails_after_an_uncounted_origin() {
+    let config = with_release(Conduct {
+        lacks_routes: true,
+        ..Conduct::default()
+    });
+    with_host(config, |host| {
+        let mut task = update_to("new");
+        task.policy.skip_rehearsal = true;
+        task.policy.accept_loss.insert(VAULT.to_owned());
+        put(host, "keys", 99);
+        host.host.data.stalled_until_ms = u64::MAX;
+        restart(host, &task);
+        host.host.data.stalled_until_ms = 0;
+        let result = verify(host);
+        assert!(matches!(result, Err(Hold::Missing(_))), "{result:?}");
+    });
+}
+
+#[test]
 fn counted_database_without_routes_needs_one_skipped_rehearsal() {
     let (mut task, mut reading) = (update_to("good"), None);
     with_host(DataConfig::default(), |host| {
@@ -225,7 +244,7 @@ fn counted_database_without_routes_needs_one_skipped_rehearsal() {
         let refusal = complete(procedure::rehearse(host, &task)).unwrap_err();
         assert_eq!(refusal, Hold::NotRehearsed(Unknown::NotCountable));
         task.policy.skip_rehearsal = true;
-        run(host, &task);
+        assert!(run(host, &task).contains(&Finding::NotCompared(Unknown::NotCountable)));
         let prepared = complete(procedure::rehearse(host, &update_to("new"))).unwrap();
         assert!(!prepared.is_checked);
     });

@@ -98,6 +98,29 @@ fn rollback_restores_the_copy_wherever_the_daemon_is_killed() {
     }
 }
 
+#[test]
+fn automatic_rollback_keeps_a_write_that_is_saved_at_the_stop() {
+    for had_clients in [false, true] {
+        with_host(DataConfig::default(), |host| {
+            let (old, copy) = (running(host), "whole".parse().unwrap());
+            let purpose = Purpose::BackedUpUpdate(&copy, old);
+            switch(host, Checks::Counted, &update_to("new"), purpose);
+            if had_clients {
+                host.host.data.fence = None;
+            }
+            complete(procedure::protect(host, &DataTask::recovery(old))).unwrap();
+            // The stop changes a file after the decision.
+            host.host.model.running = None;
+            let keys = host.host.data.files.get_mut("keys").unwrap();
+            keys.rows.insert(99, 99);
+            let result = complete(procedure::before_start(host, old, Purpose::Rollback));
+            let is_refused = matches!(result, Err(Hold::WouldLose { .. }));
+            let is_kept = host.host.data.files["keys"].rows.contains_key(&99);
+            assert_eq!([is_refused, is_kept], [had_clients; 2], "{result:?}");
+        });
+    }
+}
+
 /// The daemon is killed after it has recorded a rollback's restore. Returns the rollback and its copy.
 fn interrupt_restore(host: &mut ModelHost<'_>) -> (DataTask, CopyId) {
     let (old, copy) = (running(host), "whole".parse().unwrap());

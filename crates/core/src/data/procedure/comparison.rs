@@ -35,14 +35,19 @@ pub(super) async fn compare(
         Err(why) if why.is_login() => match read(host, restart, Files::Live, binary).await? {
             Some(reading) => reading,
             None if restart.origin.reading.is_none() || binary == restart.origin.binary => {
-                let mut verdict = Verdict::default();
-                verdict.findings.push(Finding::NotCompared(why));
-                return Ok((verdict, None));
+                return Ok((not_compared(why), None));
             }
             None => return Err(why),
         },
-        Err(Unknown::NotCountable) if restart.origin.reading.is_none() => {
-            return Ok((Verdict::default(), None));
+        Err(why @ Unknown::NotCountable) if restart.origin.reading.is_none() => {
+            // The origin may have had the routes, and only been down or slow before its stop.
+            if restart.is_update(binary) {
+                restart.origin.reading = read_origin(host, restart, binary).await?;
+            }
+            if restart.origin.reading.is_none() {
+                return Ok((not_compared(why), None));
+            }
+            Reading::default()
         }
         // The binary has none of the models.
         Err(Unknown::NotCountable) => Reading::default(),
@@ -81,6 +86,12 @@ pub(super) async fn compare(
     }
     let expected = read_sources(host, restart, (binary, &actual), expected, &verdict).await?;
     Ok((judge(&expected, &actual, &tolerance), Some(actual)))
+}
+
+fn not_compared(why: Unknown) -> Verdict {
+    let mut verdict = Verdict::default();
+    verdict.findings.push(Finding::NotCompared(why));
+    verdict
 }
 
 /// Whether a refused login worked before this update's stop, and no client can have changed it

@@ -8,7 +8,7 @@
 //! | `Undecided` | None | Decide |
 //! | `Uncheckable` | Made without data checks | Keep it |
 //! | `DiscardConfirmed` | An operator's rollback of `--back-up-data`, which discards later writes | Keep it |
-//! | `UnseenRecords` | Did not see what the stop has saved | Decide again |
+//! | `UnseenRecords` | Did not see what the stop has saved. This includes an automatic rollback of `--back-up-data`, which compares only files | Decide again |
 //! | `NoRestore` | Replaces no file | Keep it, and check it |
 //! | `StillFenced` | Restores, and no client has written since | Keep it, and check it |
 //! | `FenceBroken` | Restores, and a client may have written since | Decide again |
@@ -71,7 +71,7 @@ impl Case {
             None => Self::Undecided,
             Some(it) if !now.is_checked => Self::Uncheckable(it),
             Some(it) if it.start.restores_backup && by_operator => Self::DiscardConfirmed(it),
-            Some(_) if now.has_unseen_records => Self::UnseenRecords,
+            Some(it) if it.start.restores_backup || now.has_unseen_records => Self::UnseenRecords,
             Some(it) if it.start.restores.is_empty() => Self::NoRestore(it),
             Some(it) if is_unbroken(it.fence.as_ref(), now.fence.as_ref()) => Self::StillFenced(it),
             Some(_) => Self::FenceBroken,
@@ -251,7 +251,7 @@ mod tests {
             (Some(&plain), old, "", "NoRestore"),
             (Some(&restore), old, "fenced", "StillFenced"),
             (Some(&restore), old, "operator", "FenceBroken"),
-            (Some(&whole), old, "", "FenceBroken"),
+            (Some(&whole), old, "fenced", "UnseenRecords"),
         ] {
             let mut restart = Restart::new(Origin::uncounted(new), DataTask::recovery(old));
             restart.task.policy.recovery = !conditions.contains("operator");

@@ -57,7 +57,7 @@ pub struct Conduct {
     pub shows_in_trials: bool,
     pub widgets: Widgets,
     pub has_log: bool,
-    /// It has no count routes in a trial.
+    /// It has no count routes.
     pub lacks_routes: bool,
 }
 

@@ -215,6 +215,9 @@ impl ModelHost<'_> {
             Some(_) if self.now_ms < data.stalled_until_ms => Err(Unknown::NoResponse { detail }),
             Some(process) if !process.is_healthy(self.now_ms) => Err(Unknown::Unhealthy { detail }),
             Some(_) if !self.config.is_countable => Err(Unknown::NotCountable),
+            Some(it) if self.config.conduct_of(it.digest).lacks_routes => {
+                Err(Unknown::NotCountable)
+            }
             Some(_) if !self.config.has_login => Err(Unknown::LoginRequired),
             Some(_) if self.now_ms < data.login_refused_until_ms => Err(Unknown::LoginRefused),
             Some(process) => {
