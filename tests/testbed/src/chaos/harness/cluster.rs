@@ -15,6 +15,7 @@ use aegis_updates_raft::view::Participation;
 use aegis_updates_server::control::member_service::MemberService;
 use aegis_updates_server::control::reconciler::Probe;
 use aegis_updates_server::control::service::StatusService as _;
+use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::time::timeout;
 
 use super::checked_machine::LogChecker;
@@ -58,9 +59,17 @@ pub struct MemberEntry {
     pub has_fault: bool,
 }
 
+/// Concurrent clusters need more than the 1,024 files that a login session allows by default.
+fn raise_open_file_limit() {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    setrlimit(Resource::Nofile, limit).expect("the soft limit can be raised to the hard limit");
+}
+
 impl ChaosCluster {
     /// Forms the cluster and waits until every member is a voter.
     pub async fn form(seed: u64, config: RoundConfig, coverage: Arc<Coverage>) -> Arc<Self> {
+        raise_open_file_limit();
         let mut random = Random::new(seed);
         // Every model database starts on a healthy release, 1.0.0.
         let initial_digest = Digest::of(b"1.0.0");
