@@ -281,10 +281,10 @@ impl Rig {
                 .iter()
                 .flat_map(|(_, patterns)| self.matching(patterns)),
         );
-        // Hidden files and `*.new` are writes in progress.
+        // Hidden files and `*.new` are writes in progress. A `job-*` file lasts while its helper runs.
         let is_temporary = |path: &Path| {
             let name = path.file_name().unwrap().to_string_lossy();
-            name.starts_with('.') || name.ends_with(".new")
+            name.starts_with('.') || name.ends_with(".new") || name.starts_with("job-")
         };
         unknown.retain(|path| !known.contains(path) && !is_temporary(path) && path.exists());
         ensure(unknown.is_empty(), format!("the table lacks {unknown:?}"))?;
