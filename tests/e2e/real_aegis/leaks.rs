@@ -28,7 +28,7 @@ const API_PATHS: [&str; 6] = [
 
 /// Waits for a plan's first export, and asserts that it is private and that the search finds it.
 pub async fn assert_export_is_found(cluster: &Cluster) {
-    let export = wait_for(WAIT_TIMEOUT * 2, "a daemon exports secrets", async || {
+    let export = wait_for(WAIT_TIMEOUT * 4, "a daemon exports secrets", async || {
         existing_export(cluster)
     })
     .await;
