@@ -6,7 +6,8 @@ use aegis_updates_core::base::limits::{CACHE_FLOORS_MAX, CACHE_KEY_LENGTH_MAX, T
 use aegis_updates_core::base::version::{Cluster, Supported};
 use aegis_updates_core::state_machine::commands::RaiseVersion;
 use aegis_updates_testbed::in_process::fixtures::{node_name, submission, token};
-use aegis_updates_testbed::in_process::rig::{ME, Rig};
+use aegis_updates_testbed::in_process::rig::{ME, Rig, TIMEOUT};
+use aegis_updates_testbed::support::wait::wait_until;
 use serde_json::json;
 
 use crate::client_rejections::ApiRequest;
@@ -64,7 +65,15 @@ async fn largest_backup_restores_with_holds_and_labels() {
     let new = rig(1).await;
     let body =
         json!({ "cluster": backup["cluster"], "epoch": backup["epoch"], "rows": backup["rows"] });
-    send(&new, ApiRequest::post("/records", body)).await;
+    let restore = ApiRequest::post("/records", body).header("x-reason", "a test");
+    let response = restore.send(&new.api).await;
+    // An unoptimized member can exceed its write timeout on this entry.
+    let is_late = response.json()["code"] == "outcome_unknown";
+    assert!(response.status < 300 || is_late, "{}", response.text());
+    wait_until(TIMEOUT, "the restore is applied", async || {
+        new.state().floors.len() == CACHE_FLOORS_MAX
+    })
+    .await;
     let (before, after) = (old.state(), new.state());
     // Join tokens are not restored.
     let tokens = before
