@@ -16,7 +16,8 @@
 //! A listener of an earlier release may be running. It knows no `standby`, `listener`, `cut` or
 //! `unfenced`. Files that describe a running process are not synced.
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -183,8 +184,20 @@ impl Control {
     }
 
     pub fn is_running(&self) -> bool {
-        let lock = File::open(self.directory.join("lock"));
-        lock.is_ok_and(|lock| lock.try_lock_shared().is_err())
+        matches!(self.probe_lock(), Err(TryLockError::WouldBlock))
+    }
+
+    /// If the lock cannot be tested, the listener is neither running nor stopped.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.probe_lock().is_ok()
+    }
+
+    fn probe_lock(&self) -> Result<(), TryLockError> {
+        match File::open(self.directory.join("lock")) {
+            Ok(lock) => lock.try_lock_shared(),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(TryLockError::Error(error)),
+        }
     }
 
     /// Whether a listener is running and receives the peers' writes.
@@ -200,7 +213,7 @@ impl Control {
 
     /// Whether the listener has replayed every write, and clients can connect again.
     pub fn is_finished(&self) -> bool {
-        let is_open = !self.is_running() || self.has(Flag::OPEN);
+        let is_open = self.is_stopped() || self.has(Flag::OPEN);
         is_open && self.is_clear(Flag::ACTIVE) && self.is_queue_empty()
     }
 
@@ -215,7 +228,7 @@ impl Control {
     }
 
     /// Takes the listener's lock, or returns `None` if another listener holds it. Retries, because
-    /// `is_running` also takes the lock briefly.
+    /// `probe_lock` also takes the lock briefly.
     pub async fn lock(&self) -> Result<Option<File>, Error> {
         self.set_file("lock", true)?;
         let path = self.directory.join("lock");
@@ -302,8 +315,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unreadable_queue_or_flag_is_not_a_finished_replay() {
-        for name in ["queue", "active"] {
+    fn unreadable_file_is_not_a_finished_replay() {
+        for name in ["queue", "active", "lock"] {
             let directory = tempfile::tempdir().unwrap();
             let control = Control::new(directory.path());
             control.release().unwrap();

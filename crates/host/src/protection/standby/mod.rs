@@ -91,7 +91,7 @@ enum Dismissal {
 async fn dismiss(control: &Control, timeout: Duration) -> Result<Dismissal, Unknown> {
     control.set_wanted(false)?;
     let deadline = Instant::now() + timeout;
-    while control.is_running() {
+    while !control.is_stopped() {
         if !control.is_finished() {
             return Ok(Dismissal::Replaying);
         }
