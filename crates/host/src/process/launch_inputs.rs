@@ -50,8 +50,15 @@ impl LaunchInputs {
     /// Returns the names of the inputs that have changed since `process` started. The baseline is
     /// stored at `path`, so that it survives a daemon restart. Blocking.
     pub(crate) fn changed_since_start(&self, process: ProcessIdentity, path: &Path) -> Vec<String> {
-        let stored = json_file::read::<Baseline>(path).ok().flatten();
+        let stored = json_file::read::<Baseline>(path);
+        // A file that could not be read may be intact, so it is kept for the next check. One that does
+        // not parse is replaced, as if the process had not been seen before.
+        let is_unread = stored
+            .as_ref()
+            .is_err_and(|error| error.source.raw_os_error().is_some());
         let baseline = stored
+            .ok()
+            .flatten()
             .filter(|baseline| baseline.process == process)
             .unwrap_or_else(|| {
                 let baseline = Baseline {
@@ -60,6 +67,7 @@ impl LaunchInputs {
                 };
                 // The directory does not exist yet if `doctor` runs before the first daemon.
                 if !self.0.is_empty()
+                    && !is_unread
                     && let Err(error) = json_file::write(path, &baseline)
                 {
                     tracing::debug!(%error, "failed to record how the database was started");
@@ -138,6 +146,22 @@ mod tests {
         assert_eq!(changes(&file, "run.sh"), [file.to_str().unwrap()]);
         fs::write(&file, "OPTS=1").unwrap();
         assert!(changes(&file, "run.sh").is_empty());
+    }
+
+    #[test]
+    fn failed_read_does_not_replace_the_baseline() {
+        let directory = tempfile::tempdir().unwrap();
+        let [file, link, stored, aside] =
+            ["aegis.env", "baseline.json", "stored", "aside"].map(|it| directory.path().join(it));
+        write(&file, "OPTS=1", 0);
+        assert!(changes(&file, "run.sh").is_empty());
+        fs::rename(&link, &aside).unwrap();
+        // Not even root can read a link to itself.
+        std::os::unix::fs::symlink(&stored, &link).unwrap();
+        std::os::unix::fs::symlink(&stored, &stored).unwrap();
+        changes(&file, "other.sh");
+        fs::rename(&aside, &stored).unwrap();
+        assert_eq!(changes(&file, "other.sh"), ["ExecStart="]);
     }
 
     #[test]
