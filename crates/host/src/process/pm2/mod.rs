@@ -8,6 +8,7 @@ mod advice;
 mod daemon;
 pub(super) mod dump;
 pub mod ecosystem;
+mod log;
 mod rpc;
 mod stored;
 
@@ -90,12 +91,6 @@ struct Pm2Env {
 
 const fn default_true() -> bool {
     true
-}
-
-/// `pm2 logs` reads only 200 bytes for each requested line, so its output can start in mid-line.
-/// Requesting more moves that cut before the last `lines`, which are all that the caller keeps.
-const fn log_lines_to_request(lines: usize) -> usize {
-    lines.saturating_mul(2).saturating_add(100)
 }
 
 fn as_number(value: &Value) -> Option<u64> {
@@ -312,19 +307,13 @@ impl ServiceBackend for Pm2 {
         // `pm2` reads the files as its own user. The daemon must not open paths that this user
         // chose.
         Box::pin(async move {
-            let count = log_lines_to_request(lines).to_string();
+            let count = log::lines_to_request(lines).to_string();
             let command = self
                 .pm2_command(&["logs", &self.name, "--nostream", "--raw", "--lines", &count])
                 .await?;
             // The application's error log is written to standard error.
             let output = run_unchecked(&self.name(), command).await?;
-            let output =
-                String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-            let heading = format!("last {count} lines");
-            let log = output.lines().filter(|line| {
-                !line.is_empty() && !line.contains(&heading) && !line.starts_with(JITLESS_WARNING)
-            });
-            Ok(log.collect::<Vec<_>>().join("\n"))
+            Ok(log::merge(&output.stdout, &output.stderr, lines))
         })
     }
 
@@ -502,15 +491,5 @@ mod tests {
                 format!(r#"[{{"name":"db","pid":{pid},"pm2_env":{{"status":"{status}"}}}}]"#);
             assert_eq!(pm2.parse_process_list(&list).unwrap().state, state);
         }
-    }
-
-    #[test]
-    fn long_log_lines_are_read_whole() {
-        let line = "x".repeat(3000);
-        let log = format!("{line}\n").repeat(20);
-        // This is how PM2's `Log.tail` reads a file.
-        let read = &log[log.len().saturating_sub(log_lines_to_request(4) * 200)..];
-        let kept: Vec<&str> = read.lines().rev().take(4).collect();
-        assert_eq!(kept, [line.as_str(); 4]);
     }
 }
