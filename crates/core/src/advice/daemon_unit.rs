@@ -1,5 +1,5 @@
-//! The suggested commands for a daemon's systemd unit. `adopt` runs daemons that share a host as
-//! instances of a template unit.
+//! The suggested commands that act on one daemon. `adopt` runs daemons that share a host as
+//! instances of a template unit, each with its own configuration file.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,26 @@ impl UnitAction {
     }
 }
 
-/// Adds the instance to each suggested unit whose daemon shares its host. Idempotent.
+/// A command that reads a daemon's configuration file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LocalCommand {
+    Join,
+    Recover,
+    Leave,
+}
+
+impl LocalCommand {
+    /// Returns the command line for a daemon that is alone on its host.
+    pub(super) const fn command(self) -> &'static str {
+        match self {
+            Self::Join => "aegis-updates cluster join --join-token-file FILE",
+            Self::Recover => "aegis-updates cluster recover",
+            Self::Leave => "aegis-updates node leave",
+        }
+    }
+}
+
+/// Adds the instance to each suggestion whose daemon shares its host. Idempotent.
 pub fn name_shared_instances(state: &State, waits: &mut [Wait]) {
     name_instances(waits, |node| match node {
         Some(node) => shares_host(state, node),
@@ -38,16 +57,21 @@ pub fn name_shared_instances(state: &State, waits: &mut [Wait]) {
     });
 }
 
-/// Adds the instance to each suggested unit for which `is_instance` holds. A suggestion that is not
+/// Adds the instance to each suggestion for which `is_instance` holds. A suggestion that is not
 /// for one particular node gets the placeholder `NODE`.
 pub fn name_instances(waits: &mut [Wait], is_instance: impl Fn(Option<&str>) -> bool) {
     for help in waits.iter_mut().flat_map(|wait| &mut wait.help) {
-        let Some(Remedy::DaemonUnit(action, node)) = &help.remedy else {
-            continue;
+        let (node, before, after) = match &help.remedy {
+            Some(Remedy::DaemonUnit(action, node)) => (node, format!("{}@", action.command()), ""),
+            Some(Remedy::Local(local, node)) => {
+                let before = format!("{} --config /etc/aegis-updates/", local.command());
+                (node, before, ".toml")
+            }
+            _ => continue,
         };
         let node = node.as_ref().map(NodeName::as_str);
         if is_instance(node) {
-            help.command = format!("{}@{}", action.command(), node.unwrap_or("NODE"));
+            help.command = format!("{before}{}{after}", node.unwrap_or("NODE"));
         }
     }
 }

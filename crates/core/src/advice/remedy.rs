@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::daemon_unit::UnitAction;
+use super::daemon_unit::{LocalCommand, UnitAction};
 use super::wait::Help;
 use crate::base::ids::{NodeName, PlanId};
 
@@ -34,6 +34,8 @@ pub(crate) enum Remedy {
     RemoveNode(NodeName),
     /// Acts on the unit of a node's daemon. Without a node, the suggestion's text selects them.
     DaemonUnit(UnitAction, Option<NodeName>),
+    /// Acts on the files of a node's daemon. Without a node, the suggestion's text selects it.
+    Local(LocalCommand, Option<NodeName>),
 }
 
 impl Remedy {
@@ -79,6 +81,7 @@ impl fmt::Display for Remedy {
             Self::RetryNode(node) => format!("node retry {node}"),
             Self::RemoveNode(node) => format!("cluster remove {node}"),
             Self::DaemonUnit(action, _) => return f.write_str(action.command()),
+            Self::Local(command, _) => return f.write_str(command.command()),
         };
         write!(f, "aegis-updates {arguments}")
     }

@@ -1,6 +1,7 @@
 //! What a member reports after hosts were restored from older copies of their data directories.
 
-use super::daemon_unit::UnitAction;
+use super::daemon_unit::{LocalCommand, UnitAction};
+use super::remedy::Remedy;
 use super::wait::{JOIN_TOKEN_COMMAND, Wait};
 use crate::base::ids::NodeName;
 use crate::base::text::format_names;
@@ -46,24 +47,27 @@ pub fn restored_peer(peer: &NodeName) -> Wait {
             format!("aegis-updates cluster remove {peer}"),
         )
         .help("then", JOIN_TOKEN_COMMAND)
-        .help(
+        .suggest(
             format!("finally, on {peer}, with its daemon stopped"),
-            "aegis-updates cluster join --join-token-file FILE",
+            Remedy::Local(LocalCommand::Join, Some(peer.clone())),
         )
 }
 
 fn help_recover(wait: Wait, host: &str) -> Wait {
     wait.help_unit("first, on every host", UnitAction::Stop)
-        .help(format!("on {host}"), "aegis-updates cluster recover")
+        .suggest(
+            format!("on {host}"),
+            Remedy::Local(LocalCommand::Recover, None),
+        )
         .help_unit("then, there", UnitAction::Start)
         .help(
             "there, for each other node",
             "aegis-updates cluster remove NODE",
         )
         .help("there, for each other node", JOIN_TOKEN_COMMAND)
-        .help(
+        .suggest(
             "on each other host",
-            "aegis-updates cluster join --join-token-file FILE",
+            Remedy::Local(LocalCommand::Join, None),
         )
         .help_unit("finally, on each other host", UnitAction::Start)
 }

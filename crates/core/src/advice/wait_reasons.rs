@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use semver::Version;
 
-use super::daemon_unit::UnitAction;
+use super::daemon_unit::{LocalCommand, UnitAction};
 use super::remedy::Remedy;
 use super::wait::JOIN_TOKEN_COMMAND;
 pub use super::wait::{Help, Wait, WaitKind};
@@ -153,18 +153,18 @@ pub fn outdated(node: &NodeName) -> Wait {
         "{node} was restored from an older copy and must rejoin the cluster. The state shown here is stale. Its database keeps running"
     );
     Wait::needs_operator("outdated_member", node, detail)
-        .help(
+        .suggest(
             "only if `status` on an intact voter advises it, there, with every daemon stopped",
-            "aegis-updates cluster recover",
+            Remedy::Local(LocalCommand::Recover, None),
         )
         .suggest(
             "on a host that has a quorum",
             Remedy::RemoveNode(node.clone()),
         )
         .help("then, there", JOIN_TOKEN_COMMAND)
-        .help(
+        .suggest(
             "finally, on this host, with its daemon stopped",
-            "aegis-updates cluster join --join-token-file FILE",
+            Remedy::Local(LocalCommand::Join, Some(node.clone())),
         )
 }
 
@@ -180,13 +180,13 @@ pub fn removed(node: &NodeName, is_serving: bool) -> Wait {
     );
     Wait::needs_operator("removed_member", node, detail)
         .help("to rejoin, on another host", JOIN_TOKEN_COMMAND)
-        .help(
+        .suggest(
             "then, on this host, with its daemon stopped",
-            "aegis-updates cluster join --join-token-file FILE",
+            Remedy::Local(LocalCommand::Join, Some(node.clone())),
         )
-        .help(
+        .suggest(
             "to retire it, with its daemon stopped",
-            "aegis-updates node leave",
+            Remedy::Local(LocalCommand::Leave, Some(node.clone())),
         )
 }
 
@@ -394,11 +394,11 @@ pub(crate) fn state_diverged(node: &NodeName) -> Wait {
     Wait::needs_operator("other_records", node, detail)
         .then("its disk may be damaged, so it should rejoin the cluster")
         .suggest("first, remove it", Remedy::RemoveNode(node.clone()))
-        .help(
+        .suggest(
             format!(
                 "then, on {node}, stop the daemon, clear its node.data_dir and use a new join token"
             ),
-            "aegis-updates cluster join --join-token-file FILE",
+            Remedy::Local(LocalCommand::Join, Some(node.clone())),
         )
 }
 

@@ -598,6 +598,10 @@ fn recovery_advice_names_instances_only_on_a_shared_host() {
         name_shared_instances(&fixture.state, &mut waits);
         name_shared_instances(&fixture.state, &mut waits);
         let mut advised = commands(&waits[0]);
+        let with_config = advised
+            .iter()
+            .filter(|command| command.ends_with(" --config /etc/aegis-updates/NODE.toml"));
+        assert_eq!(with_config.count(), if nodes == 1 { 0 } else { 2 });
         advised.retain(|command| command.starts_with("systemctl"));
         let expected = ["stop", "start", "start"].map(|verb| format!("systemctl {verb} {unit}"));
         assert_eq!(advised, expected);
