@@ -1,0 +1,95 @@
+//! Checks the database's probes, commands and process manager.
+
+use std::path::Path;
+
+use aegis_updates_host::adapter;
+use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
+use aegis_updates_host::process::pm2_shell_command;
+use aegis_updates_host::process::subprocess;
+use aegis_updates_host::process::systemd::shell_quote;
+
+use crate::config::Config;
+use crate::config::database::Manager;
+use crate::daemon::host;
+
+/// Checks that the programs of hooks and commands exist. They change the database, so none is run.
+pub(super) fn check_programs(config: &Config) -> Option<String> {
+    let mut problems = match host::adapter(config).as_deref() {
+        Ok(adapter::Adapter::Http(http)) => http.missing_programs(),
+        _ => Vec::new(),
+    };
+    let mut look_up = |key: &str, argv: &[String]| {
+        problems.extend(subprocess::program_error(argv).map(|why| format!("{key}: {why}")));
+    };
+    let hooks = &config.hooks;
+    look_up("hooks.after_drain", &hooks.after_drain);
+    look_up("hooks.stop", &hooks.stop);
+    look_up("hooks.after_start", &hooks.after_start);
+    look_up("hooks.after_undrain", &hooks.after_undrain);
+    look_up("hooks.restore", &hooks.restore);
+    for (name, hook) in &hooks.named {
+        look_up(&format!("hooks.named.{name}.before"), &hook.before);
+        look_up(&format!("hooks.named.{name}.after"), &hook.after);
+    }
+    if let Some(commands) = &config.database.commands {
+        look_up("database.commands.start", &commands.start);
+    }
+    (!problems.is_empty()).then(|| problems.join("; "))
+}
+
+/// Runs every read-only probe on this host's database, or on the one at `remote`.
+pub(super) async fn check_probes(http: &adapter::Http, remote: Option<&str>) -> Option<String> {
+    let problems = http.diagnose(remote).await.into_iter();
+    let problems: Vec<String> = problems.map(|(key, why)| format!("{key}: {why}")).collect();
+    (!problems.is_empty()).then(|| problems.join("; "))
+}
+
+/// Queries an external process manager the same way as the daemon. The built-in supervisor is
+/// skipped, because the daemon starts it.
+pub(super) async fn check_process_manager(config: &Config, path: &Path) -> Option<String> {
+    config
+        .database
+        .manager
+        .filter(|configured| *configured != Manager::Own)?;
+    let manager = match host::process_manager(config, path) {
+        Ok(manager) => manager,
+        Err(error) => return Some(error.to_string()),
+    };
+    match manager.find_process().await {
+        Err(error) => Some(error.to_string()),
+        Ok(Some(_)) => {
+            let status = manager.manager_status().await;
+            status.drift.or(status.problem)
+        }
+        Ok(None) => {
+            let unit = shell_quote(config.database.unit.as_deref().unwrap_or("NAME"));
+            let (start, log) = match config.database.manager {
+                Some(Manager::Systemd) => {
+                    ("systemctl start".to_owned(), "journalctl -u".to_owned())
+                }
+                Some(Manager::Pm2) => {
+                    let home = config.database.pm2_home.as_deref();
+                    let pm2 = home.map_or_else(|| "pm2".to_owned(), pm2_shell_command);
+                    (format!("{pm2} start"), format!("{pm2} logs"))
+                }
+                _ => return Some("the database is not running".to_owned()),
+            };
+            Some(if manager.manager_status().await.stopped_by_operator {
+                format!(
+                    "the database was stopped outside aegis-updates. Start it with `{start} {unit}`"
+                )
+            } else {
+                format!("the database is not running. Run `{log} {unit}` to find the cause")
+            })
+        }
+    }
+}
+
+pub(super) fn check_manager_supported(pid: u32) -> Option<String> {
+    match detect_manager(pid) {
+        DetectedManager::Other { program } => Some(format!(
+            "the database is managed by `{program}`. Set database.manager = \"command\" and configure database.commands"
+        )),
+        _ => None,
+    }
+}

@@ -1,0 +1,182 @@
+//! Checks the local daemon, its ports and its contact with the cluster.
+
+use std::net::{SocketAddr, TcpListener};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::Duration;
+
+use aegis_updates_api::client::{Client, Endpoint, Settings};
+use aegis_updates_api::cluster::Cluster;
+use aegis_updates_api::member::Consistency;
+use aegis_updates_api::nodes::{Node, Nodes};
+use aegis_updates_api::summary::Summary;
+use aegis_updates_core::advice::wait_reasons::{Wait, WaitKind};
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::limits::RECONNECT_GRACE;
+use aegis_updates_host::process::proc;
+
+use super::Finding;
+use crate::config::{Config, DEFAULT_PATH};
+use crate::daemon::clone_check;
+use crate::daemon::identity::Identity;
+use crate::daemon::systemd_unit::DaemonUnit;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub fn is_daemon_running(config: &Config) -> bool {
+    UnixStream::connect(&config.node.control_socket).is_ok()
+}
+
+pub(super) fn local_client(config: &Config, consistency: Option<Consistency>) -> Option<Client> {
+    // A client would retry until its timeout.
+    if !is_daemon_running(config) {
+        return None;
+    }
+    let settings = Settings {
+        endpoints: vec![Endpoint::ControlSocket(config.node.control_socket.clone())],
+        token: None,
+        authority: None,
+        timeout: REQUEST_TIMEOUT,
+        consistency,
+        reason: None,
+        request_key: None,
+    };
+    Client::new(settings).ok()
+}
+
+/// Asks the local daemon for the other nodes. Returns `None` if it is not running.
+pub(super) async fn other_nodes(config: &Config) -> Option<Vec<Node>> {
+    let client = local_client(config, Some(Consistency::Local))?;
+    let Nodes { mut nodes, .. } = client.nodes().await.ok()?;
+    nodes.retain(|node| node.node != config.node.name);
+    Some(nodes)
+}
+
+/// Checks that the daemon of a member can start, and will start after a reboot.
+pub(super) async fn check_daemon(
+    config: &Config,
+    path: &Path,
+    identity: &Identity,
+) -> Option<String> {
+    // This host's own daemon still listens at the old address after that key is edited.
+    if !is_daemon_running(config)
+        && let Err(error) = clone_check::check(config, identity).await
+    {
+        return Some(error.to_string());
+    }
+    let unit = DaemonUnit::for_config(path).filter(|unit| !unit.is_enabled())?;
+    // A daemon that runs without the unit has another process manager.
+    (unit.is_active() || !is_daemon_running(config)).then(|| {
+        let name = unit.name();
+        format!("it does not start at boot. Run `systemctl enable --now {name}`")
+    })
+}
+
+/// A stopped daemon is only a warning, because `doctor` also runs between `cluster join` and the
+/// first start. A `problem` from `check_daemon` is still a failure.
+pub(super) fn stopped_daemon_findings(
+    problem: Option<String>,
+    start_command: &str,
+) -> [Finding; 2] {
+    [
+        Finding {
+            name: "daemon".to_owned(),
+            is_warning: problem.is_none(),
+            problem: problem.or_else(|| Some(format!("it is not running. Run `{start_command}`"))),
+        },
+        Finding {
+            name: "quorum".to_owned(),
+            is_warning: true,
+            problem: Some("not checked, because the daemon is not running".to_owned()),
+        },
+    ]
+}
+
+/// Returns what `status` reports about this node, if that needs an operator.
+pub(super) async fn check_status(config: &Config) -> Option<String> {
+    let summary: Summary = local_client(config, None)?.summary().await.ok()?;
+    let mut waits = summary.waits.into_iter();
+    let is_about_node = |wait: &Wait| wait.subject.as_deref() == Some(config.node.name.as_str());
+    Some(
+        waits
+            .find(|wait| wait.kind == WaitKind::NeedsPerson && is_about_node(wait))?
+            .detail,
+    )
+}
+
+/// Asks the local daemon whether it is in contact with a majority.
+pub(super) async fn check_quorum(config: &Config) -> Option<String> {
+    let client = local_client(config, Some(Consistency::Local))?;
+    // Starting the other daemons does not help after a restore, so report that cause first.
+    let summary: Option<Summary> = client.summary().await.ok();
+    let waits = summary.map(|summary| summary.waits).unwrap_or_default();
+    let is_halted = |wait: &Wait| match &*wait.code {
+        "history_diverged" | "majority_restored" => true,
+        "outdated_member" => wait.subject.as_deref() == Some(config.node.name.as_str()),
+        _ => false,
+    };
+    if let Some(Wait { detail, .. }) = waits.into_iter().find(is_halted) {
+        return Some(format!("{detail}. Run `aegis-updates status`"));
+    }
+    let cluster: Cluster = client.cluster().await.ok()?;
+    let stale_for = Millis(cluster.stale_ms?);
+    (stale_for > RECONNECT_GRACE).then(|| {
+        if crate::daemon::certificates::is_member_expired(config) {
+            return format!(
+                "no contact with a majority of the members for {stale_for}, because this member's \
+                 certificate has expired. Follow docs/runbooks/no-quorum.md"
+            );
+        }
+        format!(
+            "no contact with a majority of the members for {stale_for}. Start the daemons on the other \
+             hosts. If most hosts are permanently lost, stop this daemon and run \
+             `aegis-updates cluster recover`"
+        )
+    })
+}
+
+/// Checks that `address` can be bound, or is held by this host's own daemon.
+pub(super) fn check_port(
+    address: SocketAddr,
+    config: &Config,
+    config_path: &Path,
+) -> Option<String> {
+    let Err(error) = TcpListener::bind(address) else {
+        // A running daemon holds every address that was configured when it started.
+        let needs_restart = address.port() != 0 && is_daemon_running(config);
+        return needs_restart.then(|| {
+            "the running daemon does not listen here. Restart it to apply this key".to_owned()
+        });
+    };
+    // The bind failed, so find out which process holds the port.
+    let holder = proc::listening(address.port()).ok()?.pid;
+    let program = holder.and_then(proc::executable_path);
+    let args = holder.and_then(proc::command_line).unwrap_or_default();
+    let is_daemon = args.get(1).is_some_and(|subcommand| subcommand == "serve");
+    let holder_config = args.iter().skip_while(|arg| *arg != "--config").nth(1);
+    let holder_config = holder_config.map_or(Path::new(DEFAULT_PATH), Path::new);
+    // The port is held by the daemon for this configuration.
+    if is_daemon
+        && (holder_config == config_path || holder_config.file_name() == config_path.file_name())
+    {
+        return None;
+    }
+    let holder = program.map_or_else(String::new, |path| format!(", held by {}", path.display()));
+    Some(format!("{error}{holder}. Configure a different address"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stopped_daemon_is_a_warning_and_hides_no_failure() {
+        let start = "systemctl start aegis-updates@db1";
+        let [daemon, quorum] = stopped_daemon_findings(None, start);
+        assert!(daemon.is_warning && daemon.problem.unwrap().contains(start));
+        assert!(quorum.is_warning && quorum.problem.unwrap().starts_with("not checked"));
+        let [daemon, _] = stopped_daemon_findings(Some("cloned".to_owned()), start);
+        assert!(!daemon.is_warning);
+        assert_eq!(daemon.problem.as_deref(), Some("cloned"));
+    }
+}
