@@ -7,13 +7,17 @@ use crate::shell::{Failure, run};
 
 /// Lints the product and builds its API documentation.
 ///
-/// CI runs in a fresh clone, so it keeps the checked dependencies in the user's cache.
+/// It has its own target directory, because `cargo clippy` would invalidate the tests' build. CI runs
+/// in a fresh clone, so it keeps that directory in the user's cache.
 pub fn check(build_env: &BuildEnv) -> Result<(), Failure> {
     let is_ci = std::env::var_os("CI").is_some();
-    let cache = cache_home()?.join("aegis-updates/release-check");
+    let target = match is_ci {
+        true => cache_home()?.join("aegis-updates/release-check"),
+        false => build_env.target_directory().join("release-check"),
+    };
     let cargo = || {
         let mut command = build_env.quick_cargo();
-        command.envs(is_ci.then_some(("CARGO_TARGET_DIR", &cache)));
+        command.env("CARGO_TARGET_DIR", &target);
         command
     };
     if is_ci {
