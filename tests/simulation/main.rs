@@ -38,8 +38,8 @@ use aegis_updates_testbed::simulation::random::Random;
 use aegis_updates_testbed::simulation::world::World;
 use aegis_updates_testbed::variables::env_number;
 
-/// Default number of seeds, for an unoptimized build. `cargo xtask simulate` and `cargo xtask test
-/// --real` raise it through `SEEDS_USUAL`.
+/// Default number of seeds, for an unoptimized build. `cargo xtask simulate` raises it through
+/// `SEEDS_USUAL`.
 const SEEDS_DEFAULT: u64 = 30;
 /// Runs with at least this many seeds must also meet the coverage minimums. The rarest status
 /// transition occurs about once in 600 seeds.

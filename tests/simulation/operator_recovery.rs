@@ -392,7 +392,7 @@ fn create_and_execute(world: &mut World, spec: Spec) -> Result<(), String> {
 }
 
 #[test]
-#[ignore = "a long search: cargo xtask test --real"]
+#[ignore = "a long search: cargo xtask test --release simulation"]
 fn suggested_commands_recover_from_every_final_state() {
     let (from, count) = (
         env_number("FROM").unwrap_or(1),

@@ -49,7 +49,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
 
 /// Returns the command that runs the simulation's tests, optimized and with assertions. Further
 /// arguments go to the test binary.
-pub fn optimized_tests(mut cargo: Command) -> Command {
+fn optimized_tests(mut cargo: Command) -> Command {
     cargo
         .args(["test", "--package", PACKAGE])
         .args(OPTIMIZE)

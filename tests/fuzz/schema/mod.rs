@@ -42,7 +42,7 @@ const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_co
                       unsupported_method,ignored_auth";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs schemathesis: cargo xtask test --real"]
+#[ignore = "needs schemathesis: cargo xtask test --release schema"]
 async fn schema_as_an_administrator() {
     let monitor = run(Role::Admin, "examples,coverage,fuzzing,stateful", 8).await;
     assert!(monitor.status_count(201) > 0 && monitor.status_count(422) > 0);
@@ -54,7 +54,7 @@ async fn schema_as_an_administrator() {
 
 /// Every write by a viewer must be rejected and leave the state unchanged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs schemathesis: cargo xtask test --real"]
+#[ignore = "needs schemathesis: cargo xtask test --release schema"]
 async fn schema_as_a_viewer() {
     let monitor = run(Role::Viewer, "coverage,fuzzing", 4).await;
     assert!(

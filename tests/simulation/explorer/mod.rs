@@ -144,7 +144,7 @@ fn every_interleaving_completes_without_faults() {
 }
 
 #[test]
-#[ignore = "a long search: cargo xtask test --real"]
+#[ignore = "a long search: cargo xtask test --release simulation"]
 fn good_release_is_safe_with_a_fault_anywhere() {
     let mut final_statuses = BTreeSet::new();
     for kind in FaultKind::ALL {
@@ -160,7 +160,7 @@ fn good_release_is_safe_with_a_fault_anywhere() {
 /// The release fails on host 0. That is the original leader and is updated second, so its successor
 /// must roll back both nodes.
 #[test]
-#[ignore = "a long search: cargo xtask test --real"]
+#[ignore = "a long search: cargo xtask test --release simulation"]
 fn bad_release_never_completes_with_a_fault_anywhere() {
     let setup = Setup {
         bad_host: Some(0),

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::parts::PARTS;
+use super::parts::{LONG_SEARCHES, PARTS};
 use crate::setup::BuildEnv;
 use crate::shell::{Failure, capture_stdout, error_at};
 use crate::{crash_matrix, lab, released, suites};
@@ -93,8 +93,6 @@ fn commands() -> impl Iterator<Item = &'static str> {
 fn runs_test(command: &str, binary: &str, test: &str) -> bool {
     match command.split(' ').collect::<Vec<_>>()[..] {
         ["xtask", "suites", ref names @ ..] => suites::runs_test(names, binary, test),
-        // `--real` runs these outside nextest, in an optimized build.
-        ["xtask", "test", "--real"] => binary == "simulation",
         ["xtask", "upgrade"] => released::UPGRADES
             .iter()
             .any(|&(_, upgraded, filter)| upgraded == binary && test.contains(filter)),
@@ -103,7 +101,7 @@ fn runs_test(command: &str, binary: &str, test: &str) -> bool {
         ["xtask", "lab", _, "--data"] => binary == "e2e" && test.contains(lab::DATA_TESTS),
         ["xtask", "crash-matrix"] => binary == "e2e" && test == crash_matrix::TEST,
         ["xtask", "real-aegis"] => test.ends_with("::good_and_bad_releases_fail_no_request"),
-        _ => false,
+        _ => command == LONG_SEARCHES && binary == "simulation",
     }
 }
 
@@ -118,6 +116,7 @@ mod tests {
             ("e2e", "host_setups::new"),
             ("compat", "live_migration::new"),
             ("interfaces", "record"),
+            ("simulation", "explorer::new"),
         ])
         .unwrap();
         // The last one is in a suite that no part runs.

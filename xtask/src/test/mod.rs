@@ -11,7 +11,7 @@ use aegis_updates_rocksdb_build::cache_home;
 
 use crate::setup::BuildEnv;
 use crate::shell::{Failure, log, run};
-use crate::{old_etcd, packages, promtool, real_aegis, setup, simulate};
+use crate::{old_etcd, packages, promtool, real_aegis, setup};
 
 /// The packages whose unit tests need no RocksDB.
 const EARLY_PACKAGES: [&str; 4] = [
@@ -20,9 +20,6 @@ const EARLY_PACKAGES: [&str; 4] = [
     "aegis-updates-core",
     "aegis-updates-host",
 ];
-
-/// The seeds of each kind of simulation that fit into CI's time. `--release` runs more.
-const REAL_LEVEL_SEEDS: &str = "300";
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
@@ -66,10 +63,6 @@ fn run_real_level() -> Result<(), Failure> {
     ignored::check(&build_env)?;
     scripts::check(build_env.workspace())?;
     release_build::check(&build_env)?;
-    run(simulate::optimized_tests(build_env.quick_cargo())
-        .env("SEEDS_USUAL", REAL_LEVEL_SEEDS)
-        .arg("--include-ignored")
-        .arg("--skip=record_fixture"))?;
     run(build_env
         .test_cargo()
         .args(["nextest", "run", "--profile=real", "--run-ignored=only"]))

@@ -22,6 +22,12 @@ pub enum Lane {
 
 use Lane::{Alone, Databases, Faults, Lab, Rounds};
 
+/// Runs the simulation's ignored tests, in the build that `cargo xtask simulate` uses.
+pub const LONG_SEARCHES: &str = "test --package aegis-updates-simulation \
+    --config=profile.dev.package.aegis-updates-core.opt-level=1 \
+    --config=profile.dev.package.aegis-updates-testbed.opt-level=1 \
+    -- --ignored --skip=record_fixture";
+
 /// `simulation`, `chaos` and `daemon-rounds` run just enough seeds to enable their coverage checks.
 pub const PARTS: &[Part] = &[
     part("deny", Alone, &["deny check bans licenses sources"]),
@@ -36,7 +42,13 @@ pub const PARTS: &[Part] = &[
             "xtask simulate --quorum",
             "xtask simulate --primary",
             "xtask simulate --settings",
+            LONG_SEARCHES,
         ],
+    ),
+    part(
+        "schema",
+        Alone,
+        &["xtask suites schema-admin schema-viewer"],
     ),
     part("replay", Alone, &["xtask suites replay replay-determinism"]),
     part("seeded-bugs", Alone, &["xtask seeded-bugs"]),
