@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
 use super::host_setup::start_command;
-use super::{fail, read_valid_config, report_bootstrap_error, ticket};
+use super::{fail, note_config_flag, read_valid_config, report_bootstrap_error, ticket};
 use crate::config::command::note_loopback;
 
 /// Runs `cluster init`, which writes a new cluster's identity to disk. The daemon creates the
@@ -53,6 +53,11 @@ pub fn init(
     };
     let formed = match bootstrap::init(&config, authority) {
         Ok(formed) => formed,
+        Err(error @ bootstrap::Error::Owned { .. }) => {
+            let exit = report_bootstrap_error(error);
+            note_config_flag(path);
+            return exit;
+        }
         Err(error) => return report_bootstrap_error(error),
     };
     note_loopback(&config);

@@ -7,7 +7,7 @@ use aegis_updates_cli::output::term::note;
 use aegis_updates_cli::{Exit, Globals, output};
 use aegis_updates_server::config::{Config, DEFAULT_PATH};
 use aegis_updates_server::daemon::adopt::{self, AdoptOptions, GeneratedConfig};
-use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
+use aegis_updates_server::daemon::systemd_unit::{DaemonUnit, config_flag};
 use serde_json::json;
 
 use super::login::{self, Mode};
@@ -156,16 +156,6 @@ pub fn start_command(config: &Path, systemctl_verb: &str) -> String {
     match DaemonUnit::for_config(config) {
         Some(unit) => format!("systemctl {systemctl_verb} {}", unit.name()),
         None => format!("aegis-updates serve{}", config_flag(config)),
-    }
-}
-
-/// Returns the `--config` argument for a suggested command, or an empty string for the default
-/// path.
-fn config_flag(config: &Path) -> String {
-    if config == Path::new(DEFAULT_PATH) {
-        String::new()
-    } else {
-        format!(" --config {}", config.display())
     }
 }
 

@@ -44,6 +44,7 @@ use aegis_updates_server::config::load::load;
 use aegis_updates_server::config::{Config, LogFormat};
 use aegis_updates_server::daemon::adopt::{AdoptOptions, installed_paths};
 use aegis_updates_server::daemon::recover::Survivor;
+use aegis_updates_server::daemon::systemd_unit::config_flag;
 use aegis_updates_server::daemon::{Error, Options, bootstrap as setup, host, serve as daemon};
 use anyhow::{Context as _, anyhow};
 pub use bootstrap::join;
@@ -181,12 +182,29 @@ pub async fn serve(args: ServeArgs) -> Exit {
         return fail(Exit::Configuration, error);
     }
     let options = Options {
-        config_path: path,
+        config_path: path.clone(),
         join,
     };
     match daemon::serve(config, options).await {
         Ok(()) => Exit::Reached,
-        Err(error) => fail(exit_for_error(&error), error),
+        Err(error) => {
+            let exit = fail(exit_for_error(&error), &error);
+            if matches!(error, Error::NoCluster | Error::Cloned { .. }) {
+                note_config_flag(&path);
+            }
+            exit
+        }
+    }
+}
+
+/// Follows an error whose advice assumes the default configuration file.
+fn note_config_flag(path: &Path) {
+    let flag = config_flag(path);
+    if !flag.is_empty() {
+        note!(
+            "  help: on this host, add `{}` to those commands",
+            flag.trim()
+        );
     }
 }
 

@@ -194,7 +194,8 @@ pub struct Settings {
 fn print_removal_hints(node: &str) {
     note!(
         "removed {node} from the cluster; if its host still exists and will not join again, stop \
-         the daemon on {node} and run `aegis-updates node leave` there"
+         the daemon on {node} and run `aegis-updates node leave` there (with `--config` if that \
+         host has several daemons)"
     );
     note!(
         "if {node} was ever a voter, it has the CA's private key; replace the CA with \

@@ -2,6 +2,7 @@
 //! instances of a template unit, each with its own configuration file.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use super::remedy::Remedy;
 use super::wait::Wait;
@@ -84,7 +85,10 @@ pub(super) fn has_shared_host(state: &State) -> bool {
 /// Returns whether another node's daemon has the same host.
 pub(super) fn shares_host(state: &State, name: &str) -> bool {
     let Some(node) = state.nodes.values().find(|it| it.name.as_str() == name) else {
-        return false;
+        // The state has no address for a removed node. If its peers are on loopback, it ran beside them.
+        let is_loopback = |host: String| host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        let mut hosts = state.nodes.values().map(|node| host_of(&node.peer));
+        return hosts.any(is_loopback);
     };
     let mut others = state.nodes.values().filter(|it| it.name != node.name);
     others.any(|other| host_of(&other.peer) == host_of(&node.peer))

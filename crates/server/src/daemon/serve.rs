@@ -121,6 +121,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     spawn_background_tasks(
         &mut background_tasks,
         &config,
+        path,
         &control,
         adapter.clone(),
         &stop_receiver,
@@ -389,6 +390,7 @@ fn raft_snapshot_policy() -> member::RaftSnapshotPolicy {
 fn spawn_background_tasks(
     background_tasks: &mut JoinSet<()>,
     config: &Config,
+    config_path: &std::path::Path,
     control: &ControlPlane,
     adapter: Arc<Adapter>,
     stop_receiver: &watch::Receiver<bool>,
@@ -430,6 +432,7 @@ fn spawn_background_tasks(
     background_tasks.spawn(rejoin::log_rejoin_instructions(
         replica.member().participation(),
         control.member_service.identity().node,
+        super::systemd_unit::config_flag(config_path),
     ));
     background_tasks.spawn(member_service::maintain_membership(
         control.member_service.clone(),

@@ -47,6 +47,15 @@ pub(crate) fn instance_name(config_path: &Path) -> Option<String> {
     is_instance.then(|| name.to_owned())
 }
 
+/// Returns the `--config` argument for a suggested command, or an empty string for the default
+/// path.
+pub fn config_flag(config: &Path) -> String {
+    if config == Path::new(DEFAULT_PATH) {
+        return String::new();
+    }
+    format!(" --config {}", shell_quote(&config.to_string_lossy()))
+}
+
 impl DaemonUnit {
     /// Returns `None` if the host has no systemd, or no unit runs this configuration file.
     pub fn for_config(config_path: &Path) -> Option<Self> {

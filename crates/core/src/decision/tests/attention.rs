@@ -12,7 +12,7 @@ use crate::advice::hosts::host_working_wait;
 use crate::advice::quorum::no_quorum;
 use crate::advice::remedy::Remedy;
 use crate::advice::restores::diverged;
-use crate::advice::wait_reasons::{Wait, WaitKind, plan_detail};
+use crate::advice::wait_reasons::{Wait, WaitKind, plan_detail, removed};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::failure::Class;
@@ -605,5 +605,20 @@ fn recovery_advice_names_instances_only_on_a_shared_host() {
         advised.retain(|command| command.starts_with("systemctl"));
         let expected = ["stop", "start", "start"].map(|verb| format!("systemctl {verb} {unit}"));
         assert_eq!(advised, expected);
+    }
+}
+
+#[test]
+fn removed_member_gets_its_configuration_only_on_a_shared_host() {
+    for (peer, expected) in [("127.0.0.1:7003", 2), ("192.0.2.1:7003", 0)] {
+        let mut fixture = Fixture::with_nodes(1);
+        let mut survivor = fixture.node(1).clone();
+        survivor.peer = peer.to_owned();
+        fixture.state.nodes.insert(survivor);
+        let mut waits = [removed(&name(2), true)];
+        name_shared_instances(&fixture.state, &mut waits);
+        let mut advised = commands(&waits[0]);
+        advised.retain(|command| command.ends_with(" --config /etc/aegis-updates/n2.toml"));
+        assert_eq!(advised.len(), expected, "{peer}");
     }
 }

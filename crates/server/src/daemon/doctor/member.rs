@@ -19,7 +19,7 @@ use super::Finding;
 use crate::config::{Config, DEFAULT_PATH};
 use crate::daemon::clone_check;
 use crate::daemon::identity::Identity;
-use crate::daemon::systemd_unit::DaemonUnit;
+use crate::daemon::systemd_unit::{DaemonUnit, config_flag};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -105,7 +105,7 @@ pub(super) async fn check_status(config: &Config) -> Option<String> {
 }
 
 /// Asks the local daemon whether it is in contact with a majority.
-pub(super) async fn check_quorum(config: &Config) -> Option<String> {
+pub(super) async fn check_quorum(config: &Config, path: &Path) -> Option<String> {
     let client = local_client(config, Some(Consistency::Local))?;
     // Starting the other daemons does not help after a restore, so report that cause first.
     let summary: Option<Summary> = client.summary().await.ok();
@@ -130,7 +130,8 @@ pub(super) async fn check_quorum(config: &Config) -> Option<String> {
         format!(
             "no contact with a majority of the members for {stale_for}. Start the daemons on the other \
              hosts. If most hosts are permanently lost, stop this daemon and run \
-             `aegis-updates cluster recover`"
+             `aegis-updates cluster recover{}`",
+            config_flag(path)
         )
     })
 }

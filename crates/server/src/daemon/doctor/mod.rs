@@ -173,7 +173,7 @@ pub async fn run_checks(config: &Config, path: &Path, start_command: &str) -> Ve
         let problem = check_daemon(config, path, identity).await;
         if is_daemon_running(config) {
             report("daemon", problem);
-            report("quorum", check_quorum(config).await);
+            report("quorum", check_quorum(config, path).await);
         } else {
             findings.extend(stopped_daemon_findings(problem, start_command));
         }
