@@ -101,7 +101,7 @@ pub struct Remarks {
     /// Configuration changes that take effect at the next planned restart.
     #[serde(rename = "pending")]
     pub pending_changes: Option<String>,
-    /// The changed settings with which a plan failed to start the database.
+    /// The changed settings with which a plan starts the database, or failed to start it.
     pub changed_settings: Option<String>,
     /// The path of the installed binary, quoted for a shell, while the database runs another one.
     pub replaced_binary: Option<String>,

@@ -238,11 +238,7 @@ impl Executor {
                     Some(parts.join("; "))
                 }),
                 manager: Some(probe.manager.name.clone()).filter(|name| !name.is_empty()),
-                changed_settings: probe
-                    .manager
-                    .changed_settings
-                    .clone()
-                    .filter(|_| ledger.step().is_none()),
+                changed_settings: probe.manager.changed_settings.clone(),
                 pending_changes: probe.manager.pending_changes.clone(),
                 replaced_binary: (digest.is_some() && digest != installed)
                     .then(|| shell_quote(&self.paths.install.program().to_string_lossy())),

@@ -71,7 +71,9 @@ fn database_down_wait(
         return wait;
     }
     wait.for_ms = host.unhealthy_for.map(|unhealthy_for| unhealthy_for.0);
-    if let Some(settings) = &sample.remarks.changed_settings {
+    // A database is expected to be down during a step. The newest sample can predate the plan's end.
+    let is_in_step = sample.step.is_some() && state.active_plan().is_some();
+    if !is_in_step && let Some(settings) = &sample.remarks.changed_settings {
         wait.detail = format!("{}; {settings}", wait.detail);
     }
     let is_installed = |release: &Release| node.database.installed == Some(release.sha256);

@@ -177,6 +177,27 @@ fn explain_shows_unhealthy_reason_and_duration() {
 }
 
 #[test]
+fn changed_settings_are_named_once_the_plan_has_ended() {
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.give_slot(3);
+    fixture.set_unhealthy(3, 40_000);
+    let Liveness::Recent { sample, .. } = &mut fixture.host(3).liveness else {
+        panic!("the host should have a recent sample");
+    };
+    let sample = std::sync::Arc::make_mut(sample);
+    sample.step = Some(Step::Verifying);
+    sample.remarks.changed_settings = Some("a new value for `MODE`".to_owned());
+    let names_settings = |wait: &Wait| wait.detail.contains("`MODE`");
+    let waits = explain_waits(&fixture);
+    assert!(!waits.iter().any(names_settings), "{waits:?}");
+
+    fixture.plan().status = Status::Failed;
+    let waits = explain_waits(&fixture);
+    let wait = waits.iter().find(|wait| names_settings(wait)).unwrap();
+    assert!(!commands(wait).contains(&"aegis-updates roll VERSION"));
+}
+
+#[test]
 fn mixed_versions_suggest_rollback_and_roll() {
     let mut fixture = Fixture::with_nodes(3);
     for number in 1..=3 {
