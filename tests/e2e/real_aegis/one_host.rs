@@ -167,6 +167,7 @@ fn host_setups_advice_removes_a_departed_peer() {
         for _ in $PORTS; do
             if aegis-updates adopt --set-up --yes 2> refusal; then break; fi
             cat refusal; eval "$(grep -o 'curl [^`]*' refusal)"
+            sleep 11 # Two heartbeats, in which a node can learn of the peer again from another.
         done
         aegis-updates adopt --set-up --yes; status_has '^OK 3 nodes'"#,
     );

@@ -99,7 +99,9 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<Adoption> {
     databases.iter().try_for_each(check_supported)?;
     if options.set_up {
         databases.iter().try_for_each(node::check_single_host)?;
-        databases.iter().try_for_each(node::check_joined_peers)?;
+        for database in &databases {
+            node::check_joined_peers(database, &databases)?;
+        }
         shared_binary::check_not_private(&databases, &installed)?;
     }
     // A cluster of one host stays on loopback, unless a database or a member is bound to its address.

@@ -72,7 +72,10 @@ pub(super) fn check_single_host(database: &RunningDatabase) -> anyhow::Result<()
 
 /// Fails if a node that does not run on this host has joined the database. Only the node that joins
 /// needs `--peers`, so the database's own arguments do not show it.
-pub(super) fn check_joined_peers(database: &RunningDatabase) -> anyhow::Result<()> {
+pub(super) fn check_joined_peers(
+    database: &RunningDatabase,
+    all: &[RunningDatabase],
+) -> anyhow::Result<()> {
     // Nodes join over plain HTTP.
     if database.tls_certificate().is_some() {
         return Ok(());
@@ -98,7 +101,9 @@ pub(super) fn check_joined_peers(database: &RunningDatabase) -> anyhow::Result<(
             .flatten()
             .any(is_local)
         {
-            let removal = removal_command((bound_ip(&database.launch.arguments), port).into(), &id);
+            let plain = all.iter().filter(|it| it.tls_certificate().is_none());
+            let addresses = plain.map(|it| (bound_ip(&it.launch.arguments), it.port).into());
+            let removal = removal_command(addresses, &id);
             bail!(
                 "`--set-up` forms a cluster on one host, but a node that does not run on this host has joined the \
                  database on port {port}, as {address}. Nothing was changed. If that is a stopped node of this host, \
@@ -110,9 +115,11 @@ pub(super) fn check_joined_peers(database: &RunningDatabase) -> anyhow::Result<(
     Ok(())
 }
 
-/// Returns the command that removes a peer from a database's list, which keeps stopped peers. A peer
-/// chooses its own ID and root runs the command, so the ID is percent-encoded.
-fn removal_command(database: SocketAddr, id: &str) -> String {
+/// Returns the command that removes a peer from the databases' lists, which keep stopped peers. One
+/// command covers all of them, because a database can copy a peer's list every five seconds.
+///
+/// A peer chooses its own ID and root runs the command, so the ID is percent-encoded.
+fn removal_command(databases: impl Iterator<Item = SocketAddr>, id: &str) -> String {
     let encode = |byte: u8| {
         if byte.is_ascii_alphanumeric() || byte == b'-' {
             char::from(byte).to_string()
@@ -121,7 +128,8 @@ fn removal_command(database: SocketAddr, id: &str) -> String {
         }
     };
     let id: String = id.bytes().map(encode).collect();
-    format!("curl -X DELETE http://{database}/api/v1/admin/nodes/{id}")
+    let url = |database| format!(" http://{database}/api/v1/admin/nodes/{id}");
+    format!("curl -X DELETE{}", databases.map(url).collect::<String>())
 }
 
 #[derive(Debug, Deserialize)]
