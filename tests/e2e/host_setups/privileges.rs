@@ -38,8 +38,8 @@ fn release_reaches_neither_the_control_socket_nor_the_keys() {
         std::fs::write(directory.path().join("release.c"), RELEASE).unwrap();
         for (stage, version) in [
             ("probe", "1.2.0"),
-            ("rehearsal", "1.3.0"),
-            ("start", "1.4.0"),
+            ("start", "1.3.0"),
+            ("rehearsal", "1.4.0"),
         ] {
             let mut compiler = Command::new("cc");
             compiler.args([format!("-DENDS_IN={stage:?}")]);
@@ -55,12 +55,10 @@ fn release_reaches_neither_the_control_socket_nor_the_keys() {
                 &directory.path().join("a.out"),
                 &format!("/releases/{version}"),
             );
-            // The test database is rehearsed only if it has documents to count.
-            host.run(if stage == "rehearsal" {
-                "as_aegis 'mkdir /var/lib/aegis/documents; echo a > /var/lib/aegis/documents/items'"
-            } else {
-                "rm -rf /var/lib/aegis/documents"
-            });
+            // Once the test database has had documents to count, every plan needs a rehearsal.
+            if stage == "rehearsal" {
+                host.run("as_aegis 'cd /var/lib/aegis; mkdir documents; echo a > documents/items'");
+            }
             // Run as root, the same binary reaches all three.
             host.run(&format!(
                 r#"chmod +x /releases/{version}
