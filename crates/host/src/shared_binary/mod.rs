@@ -103,7 +103,7 @@ pub fn preview_warning(shared: &Path, neighbors: &[Neighbor]) -> Option<String> 
         .collect();
     (!names.is_empty()).then(|| {
         format!(
-            "a roll also replaces {}. These databases still start from it, so a crash or a manual restart would then \
+            "a roll of a new release also replaces {}. These databases still start from it, so a crash or a manual restart would then \
              upgrade them without data checks: {}. Do not restart them by hand until a plan has updated them",
             shared.display(),
             names.join(", ")

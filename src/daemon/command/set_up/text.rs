@@ -39,7 +39,7 @@ pub fn plan(nodes: &[&DetectedNode], left_out: &[u16]) -> String {
     text += "\nThis command restarts no database, and skips what is already done. It will:\n\
         - write each node's configuration, and its database login if it needs one, to /etc/aegis-updates\n";
     if nodes.iter().any(|node| node.moves_to.is_some()) {
-        text += "- copy the shared binary to /opt/aegis-updates/NODE; a node moves to its copy in its next roll\n";
+        text += "- copy the shared binary to /opt/aegis-updates/NODE; a node moves to its copy in its next roll or restart\n";
     }
     text + "- start a daemon for each node, now and at every boot\n\
         - form a cluster that accepts only uploaded releases, and arm its nodes\n"

@@ -174,7 +174,7 @@ impl Pm2 {
         let pm2_daemon = files::run_blocking(move || pm2_daemon(&home)).await;
         let Some(pm2_daemon) = pm2_daemon else {
             return Err(self.error(format!(
-                "PM2 is not running in {}; run `{} resurrect` to start it with its saved processes",
+                "PM2 is not running in {}; unless it is still starting, run `{} resurrect` to start it with its saved processes",
                 self.home.display(),
                 pm2_shell_command(&self.home)
             )));

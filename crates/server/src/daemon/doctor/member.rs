@@ -11,7 +11,7 @@ use aegis_updates_api::member::Consistency;
 use aegis_updates_api::nodes::{Node, Nodes};
 use aegis_updates_api::summary::Summary;
 use aegis_updates_core::advice::wait_reasons::{Wait, WaitKind};
-use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::duration::{Millis, format_duration};
 use aegis_updates_core::base::limits::RECONNECT_GRACE;
 use aegis_updates_host::process::proc;
 
@@ -121,6 +121,7 @@ pub(super) async fn check_quorum(config: &Config, path: &Path) -> Option<String>
     let cluster: Cluster = client.cluster().await.ok()?;
     let stale_for = Millis(cluster.stale_ms?);
     (stale_for > RECONNECT_GRACE).then(|| {
+        let stale_for = format_duration(stale_for.0);
         if crate::daemon::certificates::is_member_expired(config) {
             return format!(
                 "no contact with a majority of the members for {stale_for}, because this member's \
@@ -128,9 +129,9 @@ pub(super) async fn check_quorum(config: &Config, path: &Path) -> Option<String>
             );
         }
         format!(
-            "no contact with a majority of the members for {stale_for}. Start the daemons on the other \
-             hosts. If most hosts are permanently lost, stop this daemon and run \
-             `aegis-updates cluster recover{}`",
+            "no contact with a majority of the members for {stale_for}. Start the other daemons, \
+             which `aegis-updates status` names. If most voters are permanently lost, choose one \
+             survivor. If it is this one, stop its daemon and run `aegis-updates cluster recover{}`",
             config_flag(path)
         )
     })
