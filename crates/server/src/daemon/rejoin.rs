@@ -153,7 +153,7 @@ pub(crate) async fn log_rejoin_instructions(
             "this member was restored from an older copy and no longer takes part in Raft; the other \
              members have the missing entries. To rejoin, run `aegis-updates cluster remove {node}` \
              and `aegis-updates cluster join-token` on another member. Then stop this daemon, run \
-             `aegis-updates cluster join{config_flag} --join-token-file FILE` here, and start the daemon again. If \
+             `aegis-updates cluster join --join-token-file FILE{config_flag}` here, and start the daemon again. If \
              there is no quorum, follow `aegis-updates status` on an intact member instead. If \
              nothing was restored, raft/db/*.log in node.data_dir was truncated: see {RUNBOOK}"
         );
