@@ -148,12 +148,14 @@ async fn run_client(
         let key = matches!(request.kind, RequestKind::Write | RequestKind::Long)
             .then(|| format!("{client}-{number}"));
         let start = Instant::now();
-        let sent = api.request(
+        // A long operation may have run for seconds before the outage. `check` bounds the rest.
+        let sent = api.request_within(
             &target.member,
             request.method,
             &request.path,
             request.body.as_ref(),
             key.as_deref(),
+            WAIT_TIMEOUT,
         );
         let response = sent.await.map_err(|error| error.to_string());
         let end = Instant::now();

@@ -97,6 +97,20 @@ impl Api {
         body: Option<&Value>,
         key: Option<&str>,
     ) -> Result<ApiResponse, http_client::Error> {
+        self.request_within(member, method, path, body, key, REQUEST_TIMEOUT)
+            .await
+    }
+
+    /// Like `request`, but waits for the response for up to `timeout`.
+    pub async fn request_within(
+        &self,
+        member: &str,
+        method: &str,
+        path: &str,
+        body: Option<&Value>,
+        key: Option<&str>,
+        timeout: Duration,
+    ) -> Result<ApiResponse, http_client::Error> {
         let request_error = |why: String| http_client::Error::Exchange {
             to: member.to_owned(),
             why,
@@ -118,7 +132,7 @@ impl Api {
             .body(Full::new(Bytes::from(body)))
             .map_err(|why| request_error(why.to_string()))?;
         let mut connection = Connection::connect(member, REQUEST_TIMEOUT).await?;
-        let response = connection.send(request, REQUEST_TIMEOUT).await?;
+        let response = connection.send(request, timeout).await?;
         Ok(ApiResponse {
             status: response.status(),
             body: serde_json::from_slice(response.body()).unwrap_or_default(),
