@@ -85,10 +85,11 @@ pub(super) fn has_shared_host(state: &State) -> bool {
 /// Returns whether another node's daemon has the same host.
 pub(super) fn shares_host(state: &State, name: &str) -> bool {
     let Some(node) = state.nodes.values().find(|it| it.name.as_str() == name) else {
-        // The state has no address for a removed node. If its peers are on loopback, it ran beside them.
+        // The state has no address for a removed node. If its peers share a host or are on loopback,
+        // it most likely ran beside them.
         let is_loopback = |host: String| host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
         let mut hosts = state.nodes.values().map(|node| host_of(&node.peer));
-        return hosts.any(is_loopback);
+        return has_shared_host(state) || hosts.any(is_loopback);
     };
     let mut others = state.nodes.values().filter(|it| it.name != node.name);
     others.any(|other| host_of(&other.peer) == host_of(&node.peer))

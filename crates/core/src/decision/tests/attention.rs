@@ -631,15 +631,23 @@ fn recovery_advice_names_instances_only_on_a_shared_host() {
 
 #[test]
 fn removed_member_gets_its_configuration_only_on_a_shared_host() {
-    for (peer, expected) in [("127.0.0.1:7003", 2), ("192.0.2.1:7003", 0)] {
-        let mut fixture = Fixture::with_nodes(1);
-        let mut survivor = fixture.node(1).clone();
-        survivor.peer = peer.to_owned();
-        fixture.state.nodes.insert(survivor);
-        let mut waits = [removed(&name(2), true)];
+    let cases: [(&[&str], usize); 4] = [
+        (&["127.0.0.1:7003"], 2),
+        (&["192.0.2.1:7003"], 0),
+        (&["192.0.2.1:7003", "192.0.2.1:7004"], 2),
+        (&["192.0.2.1:7003", "192.0.2.2:7003"], 0),
+    ];
+    for (peers, expected) in cases {
+        let mut fixture = Fixture::with_nodes(peers.len() as _);
+        for (number, peer) in (1..).zip(peers) {
+            let mut survivor = fixture.node(number).clone();
+            survivor.peer = (*peer).to_owned();
+            fixture.state.nodes.insert(survivor);
+        }
+        let mut waits = [removed(&name(3), true)];
         name_shared_instances(&fixture.state, &mut waits);
         let mut advised = commands(&waits[0]);
-        advised.retain(|command| command.ends_with(" --config /etc/aegis-updates/n2.toml"));
-        assert_eq!(advised.len(), expected, "{peer}");
+        advised.retain(|command| command.ends_with(" --config /etc/aegis-updates/n3.toml"));
+        assert_eq!(advised.len(), expected, "{peers:?}");
     }
 }
