@@ -82,7 +82,11 @@ upgrade_by_hand() {
     install own-build "$SHARED"
     if uses_pm2; then as_aegis 'pm2 restart all' > /dev/null; else databases restart; fi
     within 30 all_up
-    if ! runs_file own-build 7001 && is_adopted; then within 15 status_has "$SHARED"; fi
+    # A failed plan may have moved any one node to its private copy.
+    local port
+    for port in $PORTS; do
+        if ! runs_file own-build "$port" && is_adopted; then within 15 status_has "$SHARED"; fi
+    done
     each_node runs_file own-build
 }
 
