@@ -12,7 +12,9 @@ use crate::base::ids::NodeName;
 use crate::base::limits::URL_LENGTH_MAX;
 use crate::base::quorum_math::majority;
 use crate::base::version::Cluster;
+use crate::fleet::node::Node;
 use crate::plans::origins::Origins;
+use crate::plans::plan::Plan;
 use crate::plans::spec::Release;
 use crate::plans::strategy::Strategy;
 use crate::plans::version;
@@ -68,6 +70,7 @@ pub fn check_request(
             (node.database.digest, node.database.installed)
             && running_digest != installed
             && !strategy.allow_drift
+            && !is_being_updated(state, node)
         {
             let detail = format!(
                 "{} is running, but {} is installed",
@@ -82,6 +85,13 @@ pub fn check_request(
     }
     check_window(strategy)?;
     check_budget(state, strategy)
+}
+
+/// A plan swaps a node's binary before it stops the database, so the two differ without any drift.
+/// Another plan cannot start on that node yet, and is checked again when it does.
+fn is_being_updated(state: &State, node: &Node) -> bool {
+    let holds_slot = |plan: &Plan| node.slot.as_ref().is_some_and(|slot| slot.plan == plan.id);
+    state.head.version >= Cluster::FIFTH && state.active_plans().any(holds_slot)
 }
 
 /// Rejects a window that is too short to update one node, because the plan would wait forever.

@@ -10,6 +10,7 @@
 use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, PlanId};
 use crate::base::limits::{PENDING_EXPIRY, PENDING_PLANS_MAX, URL_LENGTH_MAX};
+use crate::base::version::Cluster;
 use crate::fleet::observation::Database;
 use crate::journal::fact::Fact;
 use crate::plans::gates::Gate;
@@ -201,6 +202,25 @@ fn downgrade_and_drift_must_be_allowed_explicitly() {
     };
     assert!(matches!(try_create(false), Some(Refusal::Drift { .. })));
     assert_eq!(try_create(true), None);
+}
+
+#[test]
+fn swap_by_the_active_plan_is_not_drift() {
+    let mut cluster = TestCluster::rolling(3, Strategy::default());
+    cluster.start_update(2);
+    cluster.node(2).database.installed = Some(new_binary().digest);
+    let is_drift = |cluster: &TestCluster| {
+        let rejection = create_rejection(cluster, spec(Strategy::default()));
+        matches!(rejection, Some(Refusal::Drift { .. }))
+    };
+
+    cluster.state.head.version = Cluster::FOURTH;
+    assert!(is_drift(&cluster));
+    cluster.state.head.version = Cluster::FIFTH;
+    assert_eq!(create_rejection(&cluster, spec(Strategy::default())), None);
+    // The plan has not reached this node.
+    cluster.node(3).database.installed = Some(Digest::of(b"by hand"));
+    assert!(is_drift(&cluster));
 }
 
 #[test]
