@@ -69,6 +69,16 @@ pm2_resurrect_keeps_settings() {
     check has_argument --cluster 7001
 }
 
+pm2_node_that_was_saved_as_stopped_starts_at_boot() {
+    local dump=$AEGIS_HOME/.pm2/dump.pm2
+    # `pm2 save` writes this while a plan has stopped the node, which lasts too briefly to time a save.
+    jq '(.[] | select(.name == "aegis-axonml")).status = "stopped"' "$dump" > saved.json
+    cat saved.json > "$dump"
+    run_plan 0 restart --nodes axonml
+    check as_aegis 'pm2 kill && pm2 resurrect'
+    check within 30 all_up
+}
+
 # Part `failures`
 
 mistyped_flag_is_refused() {
@@ -213,7 +223,8 @@ no_value_is_shown() {
 dashboard=usual
 case $1 in
     release) cases='release_needs_variable old_binary_fails_with_edit edit_needs_consent one_restart_brings_release_and_variable
-        later_rollback_keeps_settings variable_is_removed pm2_resurrect_keeps_settings' ;;
+        later_rollback_keeps_settings variable_is_removed pm2_resurrect_keeps_settings
+        pm2_node_that_was_saved_as_stopped_starts_at_boot' ;;
     failures) cases='mistyped_flag_is_refused move_is_refused setting_fails_live_in_restart setting_fails_live_in_roll' ;;
     edits) dashboard=in_memory cases='data_directory_is_added pm2_unusable_file_is_refused' ;;
     by_hand) cases='pm2_other_key_is_applied_by_hand pm2_unknown_file_is_applied_by_hand node_is_moved_by_hand' ;;

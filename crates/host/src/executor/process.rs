@@ -138,6 +138,7 @@ impl Executor {
             }
         };
         fail_point("start.after");
+        self.save_start().await;
         if running.digest != *digest {
             let (actual, expected) = (running.digest.short(), digest.short());
             let detail = format!("the database started with binary {actual} instead of {expected}");

@@ -97,6 +97,15 @@ impl Executor {
         .await
     }
 
+    /// A `pm2 save` while the plan kept the database stopped would keep it down after every reboot.
+    pub(super) async fn save_start(&self) {
+        if let Some(change) = self.process.unsaved_start().await
+            && let Err(why) = self.run_job(Job::ChangeService(change)).await
+        {
+            tracing::warn!(%why, "PM2 will not start the database at boot until you run `pm2 save`");
+        }
+    }
+
     /// Removes what a plan has added to the service, once the plan has ended.
     pub(super) async fn clean_up_service(&self) -> Result<(), Unknown> {
         let _lock = self.service_lock.lock().await;

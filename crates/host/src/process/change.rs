@@ -20,6 +20,7 @@ pub enum ServiceChange {
     GuardStop { unit: String, guard: StopGuard },
     RemoveStopGuard { unit: String },
     SaveEdit(App, Edit),
+    SaveStart(App),
 }
 
 /// What the service still lacks for a planned restart.
@@ -96,7 +97,7 @@ impl ServiceChange {
         match self {
             Self::Move(relocation) => relocation.check(install, probe).await,
             Self::GuardStop { unit, .. } => Systemd::new(unit).check_reloadable().await,
-            Self::RemoveStopGuard { .. } | Self::SaveEdit(..) => Ok(()),
+            Self::RemoveStopGuard { .. } | Self::SaveEdit(..) | Self::SaveStart(_) => Ok(()),
         }
     }
 
@@ -111,6 +112,7 @@ impl ServiceChange {
             Self::GuardStop { unit, guard } => Systemd::new(unit).guard_stop(*guard, install).await,
             Self::RemoveStopGuard { unit } => Systemd::new(unit).remove_stop_guard().await,
             Self::SaveEdit(app, edit) => dump::save_edit(app, edit).await,
+            Self::SaveStart(app) => dump::save_start(app).await,
         }
     }
 }

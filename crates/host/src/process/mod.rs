@@ -112,6 +112,11 @@ pub trait ProcessManager: Send + Sync + 'static {
         None
     }
 
+    /// Returns the change that makes a reboot start the database, if it was saved as stopped.
+    fn unsaved_start(&self) -> BoxFuture<'_, Option<ServiceChange>> {
+        Box::pin(async { None })
+    }
+
     /// Passes on the known digest of the installed file, so that a manager which verifies the
     /// binary before a start does not hash it again while the database is down.
     fn set_installed_digest(&self, _installed: Option<KnownDigest>) {}

@@ -126,6 +126,10 @@ impl ProcessManager for ExternalManager {
         self.backend.pending_cleanup()
     }
 
+    fn unsaved_start(&self) -> BoxFuture<'_, Option<ServiceChange>> {
+        Box::pin(self.find_unsaved_start())
+    }
+
     fn check_can_stay_stopped(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             match self.refresh_status().await?.stop_blocker {

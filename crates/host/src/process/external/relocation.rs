@@ -66,6 +66,17 @@ impl ExternalManager {
         }
     }
 
+    pub(super) async fn find_unsaved_start(&self) -> Option<ServiceChange> {
+        let Relocation::Pm2 { name, home } = self.backend.relocation()? else {
+            return None;
+        };
+        let app = pm2::App { name, home };
+        files::run_blocking(move || {
+            pm2::dump::is_saved_as_stopped(&app).then_some(ServiceChange::SaveStart(app))
+        })
+        .await
+    }
+
     pub(super) fn starts_shared(&self, status: &ServiceStatus) -> bool {
         let program = status.program.as_deref();
         program.is_some_and(|program| self.install.is_shared(program))

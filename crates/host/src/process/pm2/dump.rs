@@ -32,16 +32,42 @@ fn other_user(owner: &Owner) -> Option<&Owner> {
     Some(owner).filter(|it| it.user != rustix::process::geteuid().as_raw())
 }
 
-/// Returns the programs in the saved entries of application `name`, if they can be read. Blocking.
-pub(crate) fn saved_programs(home: &Path, name: &str) -> Option<Vec<PathBuf>> {
+/// Returns the saved entries of application `name`, if they can be read. Blocking.
+fn saved_entries(home: &Path, name: &str) -> Option<Vec<Value>> {
     let daemon = pm2_daemon(home)?;
-    let mut programs = Vec::new();
+    let mut saved = Vec::new();
     for file in FILES {
         let entries = as_user(other_user(&daemon.owner), || read(&home.join(file))).ok()?;
-        let entries = entries.iter().filter(|entry| entry["name"] == name);
-        programs.extend(entries.filter_map(|it| it["pm_exec_path"].as_str().map(PathBuf::from)));
+        saved.extend(entries.into_iter().filter(|entry| entry["name"] == name));
     }
-    Some(programs)
+    Some(saved)
+}
+
+/// Returns the programs in the saved entries of application `name`, if they can be read. Blocking.
+pub(crate) fn saved_programs(home: &Path, name: &str) -> Option<Vec<PathBuf>> {
+    let program = |entry: &Value| entry["pm_exec_path"].as_str().map(PathBuf::from);
+    let entries = saved_entries(home, name)?;
+    Some(entries.iter().filter_map(program).collect())
+}
+
+/// Whether a reboot is known to leave the application stopped. Blocking.
+pub(crate) fn is_saved_as_stopped(app: &App) -> bool {
+    saved_entries(&app.home, &app.name).is_some_and(|entries| entries.iter().any(is_stopped))
+}
+
+/// `pm2 resurrect` starts an entry with any other status.
+fn is_stopped(entry: &Value) -> bool {
+    entry["status"] == "stopped"
+}
+
+/// Marks the application's saved entries as running, so that a reboot starts it.
+pub(crate) async fn save_start(app: &App) -> Result<(), ChangeError> {
+    let start = |entry: &mut Value| {
+        if is_stopped(entry) {
+            entry["status"] = "online".into();
+        }
+    };
+    edit_files(&app.home, &app.name, start).await
 }
 
 /// Whether a reboot is known not to start application `name` from the shared binary. Blocking.
