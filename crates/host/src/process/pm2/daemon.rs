@@ -88,6 +88,18 @@ impl Pm2Daemon {
         command
     }
 
+    /// Returns a `pm2` command that cannot start another PM2 daemon.
+    ///
+    /// `pm2` starts one if this daemon exits while the command loads, as in `pm2 update`. That daemon
+    /// would run in our unit and take the socket from the operator's. PM2 passes `PM2_NODE_OPTIONS`
+    /// to the Node.js of a new daemon, which these options end at once. The command then exits
+    /// with 0 and has done nothing, so only the next query shows the result of a request.
+    pub fn cli_command(&self, program: &Path, home: &Path) -> Command {
+        let mut command = self.command(program, home);
+        command.env("PM2_NODE_OPTIONS", "--eval=0");
+        command
+    }
+
     /// Finds the `pm2` program on the daemon's `PATH`, or else next to its Node.js binary.
     pub fn find_cli(&self) -> Option<PathBuf> {
         let next_to_node = proc::executable_path(self.pid).and_then(|node| {
@@ -109,6 +121,28 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs PM2: cargo xtask test --real"]
+    async fn command_starts_no_daemon_after_this_one_has_exited() {
+        let program = PathBuf::from(std::env::var("TESTED_PM2").unwrap());
+        let home = tempfile::tempdir().unwrap();
+        let exited = Pm2Daemon {
+            pid: 0,
+            owner: proc::owner_and_file_limit(std::process::id()).unwrap().0,
+            path: std::env::var("PATH").unwrap(),
+            user_home: "/".to_owned(),
+        };
+        let mut list = exited.cli_command(&program, home.path());
+        let output = list.arg("jlist").output().await.unwrap();
+        let has_started = read_pid_file(home.path()).is_some();
+        if has_started {
+            let mut kill = exited.command(&program, home.path());
+            kill.arg("kill").output().await.unwrap();
+        }
+        assert!(String::from_utf8_lossy(&output.stdout).contains("Spawning PM2 daemon"));
+        assert!(!has_started);
+    }
 
     #[test]
     fn pid_file_must_be_a_plain_file() {

@@ -2,7 +2,7 @@
 //! backends of `ExternalManager`.
 //!
 //! It runs `pm2` as the user who owns the PM2 daemon, and only while that daemon is running.
-//! Otherwise `pm2` would start a new daemon, along with every process saved there.
+//! It never starts a PM2 daemon.
 
 mod advice;
 mod daemon;
@@ -186,7 +186,7 @@ impl Pm2 {
                  pm2)\" /usr/local/bin/pm2`"
             ))
         })?;
-        let mut command = pm2_daemon.command(&program, &self.home);
+        let mut command = pm2_daemon.cli_command(&program, &self.home);
         command.args(arguments);
         Ok(command)
     }
