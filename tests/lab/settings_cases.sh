@@ -72,8 +72,8 @@ pm2_resurrect_keeps_settings() {
 pm2_node_that_was_saved_as_stopped_starts_at_boot() {
     local dump=$AEGIS_HOME/.pm2/dump.pm2
     # `pm2 save` writes this while a plan has stopped the node, which lasts too briefly to time a save.
-    jq '(.[] | select(.name == "aegis-axonml")).status = "stopped"' "$dump" > saved.json
-    cat saved.json > "$dump"
+    jq '(.[] | select(.name == "aegis-axonml")).status = "stopped"' "$dump" > saved-list
+    cat saved-list > "$dump"
     run_plan 0 restart --nodes axonml
     check as_aegis 'pm2 kill && pm2 resurrect'
     check within 30 all_up
