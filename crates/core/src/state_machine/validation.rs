@@ -87,6 +87,8 @@ pub fn check_request(
     check_budget(state, strategy)
 }
 
+/// Whether an active plan holds the node's slot. Always false before cluster version 5.
+///
 /// A plan swaps a node's binary before it stops the database, so the two differ without any drift.
 /// Another plan cannot start on that node yet, and is checked again when it does.
 fn is_being_updated(state: &State, node: &Node) -> bool {

@@ -97,7 +97,8 @@ impl Executor {
         .await
     }
 
-    /// A `pm2 save` while the plan kept the database stopped would keep it down after every reboot.
+    /// Marks the database as running in PM2's saved list. Otherwise, a `pm2 save` while the plan
+    /// kept it stopped would keep it down after every reboot.
     pub(super) async fn save_start(&self) {
         if let Some(change) = self.process.unsaved_start().await
             && let Err(why) = self.run_job(Job::ChangeService(change)).await

@@ -90,7 +90,7 @@ impl Pm2Daemon {
 
     /// Returns a `pm2` command that cannot start another PM2 daemon.
     ///
-    /// `pm2` starts one if this daemon exits while the command loads, as in `pm2 update`. That daemon
+    /// `pm2` starts one if this daemon exits while the command loads, as in `pm2 kill`. That daemon
     /// would run in our unit and take the socket from the operator's. PM2 passes `PM2_NODE_OPTIONS`
     /// to the Node.js of a new daemon, which these options end at once. The command then exits
     /// with 0 and has done nothing, so only the next query shows the result of a request.

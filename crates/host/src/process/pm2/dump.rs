@@ -50,7 +50,7 @@ pub(crate) fn saved_programs(home: &Path, name: &str) -> Option<Vec<PathBuf>> {
     Some(entries.iter().filter_map(program).collect())
 }
 
-/// Whether a reboot is known to leave the application stopped. Blocking.
+/// Whether either file is known to list the application as stopped. Blocking.
 pub(crate) fn is_saved_as_stopped(app: &App) -> bool {
     saved_entries(&app.home, &app.name).is_some_and(|entries| entries.iter().any(is_stopped))
 }
