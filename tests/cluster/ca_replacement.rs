@@ -23,8 +23,7 @@ use aegis_updates_server::control::service::{
 use tokio::net::TcpListener;
 
 use super::support::{
-    CLUSTER, Host, TestCluster, TestMember, WAIT_TIMEOUT, admin_call, create_token, eventually,
-    wall_now,
+    CLUSTER, TestCluster, TestMember, WAIT_TIMEOUT, admin_call, create_token, eventually, wall_now,
 };
 
 /// Returns the phase of the rotation in progress, if there is one.
@@ -63,7 +62,7 @@ async fn impostor(cluster: &TestCluster, authority: &Authority, id: u64) -> Test
     let address = listener.local_addr().unwrap().to_string();
     // The 9 only names the node.
     let member = cluster
-        .start_member(Host::new(9, id, &address, &keys), listener)
+        .start_member(cluster.new_host(9, id, &address, &keys), listener)
         .await;
     let peers = member.member_service.replica().member().peer_client();
     peers.set_address(1, &cluster.member_service(0).identity().peer);

@@ -37,7 +37,7 @@ static NEXT_EPOCH: AtomicU64 = AtomicU64::new(1);
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement: `cargo xtask bench`"]
 async fn commits() {
-    let cluster = TestCluster::new(3).await;
+    let cluster = TestCluster::new_in(3, std::env::temp_dir()).await;
     cluster.wait_for_voters(3).await;
     let leader = cluster.leader();
     let baseline = UnmanagedEtcd::start();

@@ -48,6 +48,8 @@ use crate::clock_skew::{OffsetClock, sample};
 
 /// A placeholder for the CA's fingerprint in a new member's identity.
 const PLACEHOLDER_FINGERPRINT: [u8; 32] = [7; 32];
+/// Each member's store takes about 8 MiB, and several tests run at once.
+const MEMORY_FREE_BYTES_MIN: u64 = 512 << 20;
 
 /// The members that are partitioned off. Every message to or from them is refused.
 #[derive(Default)]
@@ -95,19 +97,6 @@ pub struct Host {
 }
 
 impl Host {
-    pub fn new(number: usize, id: u64, peer: &str, keys: &Keys) -> Self {
-        let host = Self {
-            number,
-            id,
-            peer: peer.to_owned(),
-            dir: TempDir::new().unwrap(),
-        };
-        KeySavingHost(host.dir.path().to_owned())
-            .save_keys(keys)
-            .unwrap();
-        host
-    }
-
     pub fn keys(&self) -> Keys {
         let dir = self.dir.path();
         Keys {
@@ -179,23 +168,59 @@ pub struct TestCluster {
     pub partitions: Arc<Partitions>,
     /// The CA that the cluster was formed with.
     pub authority: Authority,
+    /// The parent of the hosts' directories.
+    parent_dir: PathBuf,
+}
+
+/// Returns `/dev/shm` if it has room, and otherwise the temporary directory.
+///
+/// The members share one disk with other tests. If it stalls, all of them stall at once, and the
+/// cluster loses its quorum without any fault in the product.
+fn memory_or_temp_dir() -> PathBuf {
+    let memory = PathBuf::from("/dev/shm");
+    let free_bytes = rustix::fs::statvfs(&memory).map_or(0, |fs| fs.f_bavail * fs.f_frsize);
+    if free_bytes >= MEMORY_FREE_BYTES_MIN {
+        memory
+    } else {
+        std::env::temp_dir()
+    }
 }
 
 impl TestCluster {
     /// Starts a cluster of `count` members. The first forms it, and the others join through a peer
     /// listener.
     pub async fn new(count: usize) -> Self {
+        Self::new_in(count, memory_or_temp_dir()).await
+    }
+
+    /// Like `new`, with the members' stores below `parent_dir`.
+    pub async fn new_in(count: usize, parent_dir: PathBuf) -> Self {
         let authority = Authority::create(CLUSTER, wall_now()).unwrap();
         let mut cluster = Self {
             members: Vec::new(),
             partitions: Arc::default(),
             authority,
+            parent_dir,
         };
         cluster.form().await;
         for number in 2..=count {
             cluster.join(number).await;
         }
         cluster
+    }
+
+    /// Creates a host whose directory holds `keys`.
+    pub fn new_host(&self, number: usize, id: u64, peer: &str, keys: &Keys) -> Host {
+        let dir = TempDir::new_in(&self.parent_dir).unwrap();
+        KeySavingHost(dir.path().to_owned())
+            .save_keys(keys)
+            .unwrap();
+        Host {
+            number,
+            id,
+            peer: peer.to_owned(),
+            dir,
+        }
     }
 
     /// Starts the first member and forms the cluster.
@@ -219,7 +244,7 @@ impl TestCluster {
             authorities: vec![self.authority.clone()],
         };
         let test_member = self
-            .start_member(Host::new(1, 1, &peer, &keys), listener)
+            .start_member(self.new_host(1, 1, &peer, &keys), listener)
             .await;
         let replica = test_member.member_service.replica().clone();
         let raft_node = RaftNode {
@@ -305,7 +330,7 @@ impl TestCluster {
             credentials,
             authorities: Vec::new(),
         };
-        let host = Host::new(number, id.0, &peer, &keys);
+        let host = self.new_host(number, id.0, &peer, &keys);
         let test_member = self.start_member(host, listener).await;
         eventually("the new member knows the leader", async || {
             test_member.member_service.consensus().leader.is_some()
