@@ -93,7 +93,7 @@ impl Pm2Daemon {
     /// `pm2` starts one if this daemon exits while the command loads, as in `pm2 kill`. That daemon
     /// would run in our unit and take the socket from the operator's. PM2 passes `PM2_NODE_OPTIONS`
     /// to the Node.js of a new daemon, which these options end at once. The command then exits
-    /// with 0 and has done nothing, so only the next query shows the result of a request.
+    /// with 0 and has done nothing, which `Pm2::run_pm2` reports as an error.
     pub fn cli_command(&self, program: &Path, home: &Path) -> Command {
         let mut command = self.command(program, home);
         command.env("PM2_NODE_OPTIONS", "--eval=0");
@@ -120,11 +120,12 @@ impl Pm2Daemon {
 mod tests {
     use std::fs;
 
+    use super::super::Pm2;
     use super::*;
 
     #[tokio::test]
     #[ignore = "needs PM2: cargo xtask test --real"]
-    async fn command_starts_no_daemon_after_this_one_has_exited() {
+    async fn command_fails_and_starts_no_daemon_after_this_one_has_exited() {
         let program = PathBuf::from(std::env::var("TESTED_PM2").unwrap());
         let home = tempfile::tempdir().unwrap();
         let exited = Pm2Daemon {
@@ -133,15 +134,18 @@ mod tests {
             path: std::env::var("PATH").unwrap(),
             user_home: "/".to_owned(),
         };
-        let mut list = exited.cli_command(&program, home.path());
-        let output = list.arg("jlist").output().await.unwrap();
+        let mut stop = exited.cli_command(&program, home.path());
+        stop.args(["stop", "db"]);
+        let pm2 = Pm2::new("db".to_owned(), home.path().to_owned());
+        let result = pm2.run_pm2(stop).await;
         let has_started = read_pid_file(home.path()).is_some();
         if has_started {
             let mut kill = exited.command(&program, home.path());
             kill.arg("kill").output().await.unwrap();
         }
-        assert!(String::from_utf8_lossy(&output.stdout).contains("Spawning PM2 daemon"));
         assert!(!has_started);
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains("PM2 is not running"), "{error}");
     }
 
     #[test]

@@ -47,6 +47,8 @@ const MIN_KILL_TIMEOUT_MS: u64 = 300_000;
 
 /// What Node.js prints when it runs with `--jitless`.
 const JITLESS_WARNING: &str = "Warning: disabling flag";
+/// What `pm2` prints when it finds no daemon. See `Pm2Daemon::cli_command`.
+const NO_DAEMON_NOTICE: &str = "Spawning PM2 daemon with pm2_home=";
 
 pub struct Pm2 {
     /// The database's process name in PM2.
@@ -138,19 +140,25 @@ impl Pm2 {
         {
             return Ok(list);
         }
-        let list = run(&self.name(), command).await?;
+        let list = self.run_pm2(command).await?;
         self.listed_at.send_replace(Some(Instant::now()));
         Ok(list)
     }
 
-    async fn run_pm2(&self, arguments: &[&str]) -> Result<String, Error> {
-        run(&self.name(), self.pm2_command(arguments).await?).await
+    /// Runs a `pm2` command. Fails if the daemon had exited, although `pm2` then exits with 0.
+    async fn run_pm2(&self, command: Command) -> Result<String, Error> {
+        let output = run(&self.name(), command).await?;
+        if output.contains(NO_DAEMON_NOTICE) {
+            return Err(self.not_running());
+        }
+        Ok(output)
     }
 
     /// Runs `pm2 stop` or `pm2 restart`. Both wait for the database to exit, which can outlast the
     /// command's timeout. PM2 completes the request anyway, and the caller has its own deadline.
     async fn request(&self, verb: &str) -> Result<(), Error> {
-        let Err(error) = self.run_pm2(&[verb, &self.name]).await else {
+        let command = self.pm2_command(&[verb, &self.name]).await?;
+        let Err(error) = self.run_pm2(command).await else {
             return Ok(());
         };
         let list = self.list().await.unwrap_or_default();
@@ -172,13 +180,7 @@ impl Pm2 {
     async fn pm2_command(&self, arguments: &[&str]) -> Result<Command, Error> {
         let home = self.home.clone();
         let pm2_daemon = files::run_blocking(move || pm2_daemon(&home)).await;
-        let Some(pm2_daemon) = pm2_daemon else {
-            return Err(self.error(format!(
-                "PM2 is not running in {}; unless it is still starting, run `{} resurrect` to start it with its saved processes",
-                self.home.display(),
-                pm2_shell_command(&self.home)
-            )));
-        };
+        let pm2_daemon = pm2_daemon.ok_or_else(|| self.not_running())?;
         let program = pm2_daemon.find_cli().ok_or_else(|| {
             let path = &pm2_daemon.path;
             self.error(format!(
@@ -189,6 +191,14 @@ impl Pm2 {
         let mut command = pm2_daemon.cli_command(&program, &self.home);
         command.args(arguments);
         Ok(command)
+    }
+
+    fn not_running(&self) -> Error {
+        self.error(format!(
+            "PM2 is not running in {}; unless it is still starting, run `{} resurrect` to start it with its saved processes",
+            self.home.display(),
+            pm2_shell_command(&self.home)
+        ))
     }
 
     fn error(&self, why: String) -> Error {
