@@ -143,13 +143,14 @@ async fn serve(monitor: &Arc<Monitor>, stop: &CancellationToken) -> String {
     address
 }
 
-/// Runs schemathesis to completion, with the Python hooks in this directory.
+/// Runs schemathesis to completion, with the hooks and the configuration in this directory.
 async fn fuzz(program: &PathBuf, address: &str, role: Role, phases: &str, examples: u64) -> Output {
     let hooks_dir = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fuzz/schema");
     let bearer = format!("Authorization: Bearer {}", secret_of(role));
     let scratch = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut command = Command::new(program);
     command
+        .args(["--config-file", &format!("{hooks_dir}/schemathesis.toml")])
         .arg("run")
         .arg(format!("http://{address}{}", openapi::PATH))
         .args(["--header", &bearer, "--phases", phases, "--checks", CHECKS])

@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use aegis_updates_core::base::limits::TICK_INTERVAL;
+use aegis_updates_core::state_machine::commands::{Command, Tick};
 use aegis_updates_testbed::in_process::rig::{Rig, TIMEOUT};
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
@@ -87,6 +89,18 @@ impl Monitor {
         self.started.elapsed().as_secs()
     }
 
+    /// Commits the tick that a daemon's leader would have committed by now. `Rig` has no ticks, so
+    /// the next entry would report a stalled leader, even if its command is rejected.
+    async fn tick_if_due(&self) {
+        let replica = self.rig.member_service.replica();
+        let idle = replica.published().last_applied().applied_at.elapsed();
+        if self.rig.state().has_pending_deadline() && idle > TICK_INTERVAL.as_duration() {
+            let tick = replica.member_request(Command::Tick(Tick::after(0)));
+            let committed = replica.submit_with_deadline(tick, Instant::now() + TIMEOUT);
+            committed.await.expect("the tick is committed");
+        }
+    }
+
     fn lock_stats(&self) -> MutexGuard<'_, RequestStats> {
         self.stats.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -110,6 +124,7 @@ pub async fn check_request(
         parts.uri,
         String::from_utf8_lossy(&body)
     );
+    monitor.tick_if_due().await;
     let before = monitor.rig.fingerprint();
     let send = || {
         let mut request = Request::new(Body::from(body.clone()));
