@@ -34,8 +34,9 @@ use self::monitor::Monitor;
 /// The environment variable with the path of the Python interpreter that `cargo xtask test --real`
 /// installs. schemathesis is in the same directory.
 const PYTHON_VARIABLE: &str = "TESTED_PYTHON";
-/// The time limit for a run. A run of the default length takes about a tenth of it.
-const RUN_TIMEOUT: Duration = Duration::from_secs(500);
+/// The time limit for a run is `RUN_TIMEOUT`, plus `EXAMPLE_TIMEOUT` for each of `--max-examples`.
+const RUN_TIMEOUT: Duration = Duration::from_secs(300);
+const EXAMPLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The schemathesis checks to run on each response.
 const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,\
                       response_headers_conformance,response_schema_conformance,negative_data_rejection,\
@@ -90,14 +91,10 @@ async fn run(role: Role, phases: &str, examples: u64) -> Arc<Monitor> {
     // Serve the API and run the fuzzer against it.
     let stop = CancellationToken::new();
     let address = serve(&monitor, &stop).await;
-    let fuzzing = fuzz(
-        &program,
-        &address,
-        role,
-        phases,
-        env_number("EXAMPLES").unwrap_or(examples),
-    );
-    let output = timeout(RUN_TIMEOUT, fuzzing)
+    let examples = env_number("EXAMPLES").unwrap_or(examples);
+    let fuzzing = fuzz(&program, &address, role, phases, examples);
+    let time_limit = RUN_TIMEOUT + EXAMPLE_TIMEOUT * u32::try_from(examples).unwrap();
+    let output = timeout(time_limit, fuzzing)
         .await
         .expect("schemathesis finishes in time");
     stop.cancel();
