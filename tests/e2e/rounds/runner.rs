@@ -138,7 +138,7 @@ where
             .await,
         );
     }
-    // Stop everything, build the trace and recover the cluster.
+    // Stop the traffic, build the trace and recover the cluster.
     if let Some(activity) = activity {
         events.extend(activity.finish(&test_cluster.cluster).await);
     }
@@ -146,7 +146,9 @@ where
         errors.extend(clean_up_extra_host(test_cluster).await);
         errors.extend(monitors.unexpected_grant(EXTRA_HOST).await);
     }
-    let trace = trace::build_trace(test_cluster, monitors, events, &previous_release).await;
+    // The balancer outlives the recovery, because the daemons warn a minute after its last poll.
+    let (trace, _balancer) =
+        trace::build_trace(test_cluster, monitors, events, &previous_release).await;
     // A database that ignores SIGTERM blocks every release, so no command can recover it.
     if script.release != ReleaseKind::IgnoreTerm {
         errors.extend(run_suggested_commands(test_cluster, release, previous_release).await);

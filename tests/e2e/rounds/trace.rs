@@ -2,6 +2,7 @@
 //! journal events, database processes and installed binaries. The caller checks it against the
 //! safety invariants.
 
+use aegis_updates_testbed::load_balancer::LoadBalancer;
 use aegis_updates_testbed::read_back::read_back;
 use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
@@ -13,12 +14,14 @@ use super::runner::{Monitors, SETTLE_TIMEOUT};
 
 /// Stops the monitors, reads back the acknowledged writes, and builds the trace. `initial_release`
 /// is the release that was installed when the round started.
+///
+/// Also returns the balancer, which is still running.
 pub async fn build_trace(
     test_cluster: &FaultCluster,
     monitors: Monitors,
     events: Vec<TraceEvent>,
     initial_release: &Release,
-) -> Trace {
+) -> (Trace, Box<dyn LoadBalancer>) {
     // Let the traffic continue briefly, so that the trace also covers the cluster's final state.
     let sent_before = monitors.load.sent();
     let has_sent_more = async || monitors.load.sent() > sent_before + 50;
@@ -29,7 +32,6 @@ pub async fn build_trace(
     )
     .await;
     let request_log = monitors.load.finish().await;
-    drop(monitors.balancer);
     let read_result = read_back(&request_log.acknowledged, &test_cluster.cluster.databases()).await;
     let traffic = Traffic::summarize(&request_log, &read_result);
     let mut journal = monitors.journal;
@@ -59,5 +61,5 @@ pub async fn build_trace(
         .map(TraceEvent::Path);
     trace.events.extend(install_events);
     trace.events.push(TraceEvent::Traffic(traffic));
-    trace
+    (trace, monitors.balancer)
 }
