@@ -22,7 +22,8 @@ use tokio_util::io::ReaderStream;
 use super::nginx;
 use super::round::Round;
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+/// The timeout that `docs/reference/clients.md` recommends.
+const TIMEOUT: Duration = Duration::from_secs(35);
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const UPLOAD_PARTS: usize = 5;
 const UPLOAD_PAUSE: Duration = Duration::from_millis(200);
