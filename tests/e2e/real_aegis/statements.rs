@@ -139,7 +139,7 @@ async fn five_good_rolls(seed: u64) {
         assert!(output.status.success(), "{output:?}");
         let notes = notes(&aegis, plan).await;
         println!("cluster {seed}, roll {plan}: {notes:#?}");
-        assert!(notes[0].contains("not judged: fewer than"), "{notes:?}");
+        assert!(notes[0].contains("too little traffic"), "{notes:?}");
         assert!(notes[1].contains("are steady"), "{notes:?}");
         steady += usize::from(notes[2].contains("are steady"));
     }
