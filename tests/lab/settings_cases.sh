@@ -69,11 +69,34 @@ pm2_resurrect_keeps_settings() {
     check has_argument --cluster 7001
 }
 
+edit_saved_list() { # FILTER
+    jq "$1" "$AEGIS_HOME/.pm2/dump.pm2" > saved-list
+    cat saved-list > "$AEGIS_HOME/.pm2/dump.pm2"
+}
+
+# `pm2 save` writes this while a plan has stopped the node, which lasts too briefly to time a save.
+SAVE_AS_STOPPED='(.[] | select(.name == "aegis-axonml")).status = "stopped"'
+
+doctor_advice_repairs_saved_list() { # FILTER PATTERN
+    edit_saved_list "$1"
+    run 0 aegis-updates doctor
+    check prints "saved list $2"
+    run_printed "$(printed_command '(?=[^`]*pm2 save)runuser')"
+    run 0 aegis-updates doctor
+    check not prints 'saved list'
+}
+
+pm2_doctor_warns_of_a_node_that_a_reboot_leaves_down() {
+    doctor_advice_repairs_saved_list "$SAVE_AS_STOPPED" 'has the database as stopped'
+    doctor_advice_repairs_saved_list 'map(select(.name != "aegis-axonml"))' omits
+    chown root "$AEGIS_HOME/.pm2/dump.pm2" && chmod 600 "$AEGIS_HOME/.pm2/dump.pm2"
+    run 0 aegis-updates doctor
+    check prints 'saved list is unreadable.*dump.pm2'
+    chown aegis "$AEGIS_HOME/.pm2/dump.pm2"
+}
+
 pm2_node_that_was_saved_as_stopped_starts_at_boot() {
-    local dump=$AEGIS_HOME/.pm2/dump.pm2
-    # `pm2 save` writes this while a plan has stopped the node, which lasts too briefly to time a save.
-    jq '(.[] | select(.name == "aegis-axonml")).status = "stopped"' "$dump" > saved-list
-    cat saved-list > "$dump"
+    edit_saved_list "$SAVE_AS_STOPPED"
     run_plan 0 restart --nodes axonml
     check as_aegis 'pm2 kill && pm2 resurrect'
     check within 30 all_up
@@ -224,7 +247,7 @@ dashboard=usual
 case $1 in
     release) cases='release_needs_variable old_binary_fails_with_edit edit_needs_consent one_restart_brings_release_and_variable
         later_rollback_keeps_settings variable_is_removed pm2_resurrect_keeps_settings
-        pm2_node_that_was_saved_as_stopped_starts_at_boot' ;;
+        pm2_doctor_warns_of_a_node_that_a_reboot_leaves_down pm2_node_that_was_saved_as_stopped_starts_at_boot' ;;
     failures) cases='mistyped_flag_is_refused move_is_refused setting_fails_live_in_restart setting_fails_live_in_roll' ;;
     edits) dashboard=in_memory cases='data_directory_is_added pm2_unusable_file_is_refused' ;;
     by_hand) cases='pm2_other_key_is_applied_by_hand pm2_unknown_file_is_applied_by_hand node_is_moved_by_hand' ;;

@@ -3,6 +3,7 @@
 use aegis_updates_core::plans::version::is_below;
 use aegis_updates_host::adapter::Adapter;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
+use aegis_updates_host::process::pm2::{App, BootRisk, boot_risk, pm2_shell_command};
 use aegis_updates_host::process::proc;
 use aegis_updates_host::process::systemd::drop_in_command;
 
@@ -52,6 +53,23 @@ pub(super) async fn vault_warning(config: &Config, pid: Option<u32>) -> Option<S
         "{cause}, so a crash, a reboot or a restart by `needrestart` {effect} the vault. Restart with \
          `aegis-updates restart`, drain the node before a reboot, and exclude its service from `needrestart`"
     ))
+}
+
+/// Warns if the database runs under PM2, which may not start it after a reboot. A plan repairs the
+/// saved list when it starts the database, but that can fail, or be undone by a late `pm2 save`.
+pub(super) fn boot_warning(pid: u32) -> Option<String> {
+    let DetectedManager::Pm2 { name, home } = detect_manager(pid) else {
+        return None;
+    };
+    let pm2 = pm2_shell_command(&home);
+    let risk = boot_risk(&App { name, home })?;
+    Some(match risk {
+        // A save would overwrite PM2's intact backup with this file.
+        BootRisk::Unreadable(_) => format!("{risk}. Correct that file's owner, mode or content"),
+        _ => format!(
+            "{risk}. Once everything that should start at boot is online in PM2, run `{pm2} save`"
+        ),
+    })
 }
 
 /// Returns `None` if no external process manager restarts the process after a crash.

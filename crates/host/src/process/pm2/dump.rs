@@ -38,7 +38,12 @@ fn saved_entries(home: &Path, name: &str) -> Option<Vec<Value>> {
     let mut saved = Vec::new();
     for file in FILES {
         let entries = as_user(other_user(&daemon.owner), || read(&home.join(file))).ok()?;
-        saved.extend(entries.into_iter().filter(|entry| entry["name"] == name));
+        saved.extend(
+            entries
+                .into_iter()
+                .flatten()
+                .filter(|entry| entry["name"] == name),
+        );
     }
     Some(saved)
 }
@@ -58,6 +63,38 @@ pub(crate) fn is_saved_as_stopped(app: &App) -> bool {
 /// `pm2 resurrect` starts an entry with any other status.
 fn is_stopped(entry: &Value) -> bool {
     entry["status"] == "stopped"
+}
+
+/// Why `pm2 resurrect` may leave an application down.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BootRisk {
+    #[error("PM2's saved list has the database as stopped, so `pm2 resurrect` will not start it")]
+    Stopped,
+    #[error("PM2's saved list omits the database, so `pm2 resurrect` will not start it")]
+    Omitted,
+    #[error("PM2's saved list is unreadable, so `pm2 resurrect` may not start the database: {0}: {cause}", cause = .0.source)]
+    Unreadable(files::Error),
+}
+
+/// Checks the list that `pm2 resurrect` would use. Blocking.
+pub fn boot_risk(app: &App) -> Option<BootRisk> {
+    find_boot_risk(app, other_user(&pm2_daemon(&app.home)?.owner))
+}
+
+fn find_boot_risk(app: &App, owner: Option<&Owner>) -> Option<BootRisk> {
+    for path in FILES.map(|file| app.home.join(file)) {
+        let entries = match as_user(owner, || read(&path)) {
+            Ok(Some(entries)) => entries,
+            Ok(None) => continue,
+            Err(error) => return Some(BootRisk::Unreadable(io_context("read", &path)(error))),
+        };
+        return match entries.iter().find(|entry| entry["name"] == app.name) {
+            Some(entry) => is_stopped(entry).then_some(BootRisk::Stopped),
+            None => Some(BootRisk::Omitted),
+        };
+    }
+    Some(BootRisk::Omitted)
 }
 
 /// Marks the application's saved entries as running, so that a reboot starts it.
@@ -154,23 +191,25 @@ async fn edit_files(
     Ok(directory.sync_all().map_err(failed)?)
 }
 
-/// Returns the saved entries. PM2 starts nothing from a missing or truncated file.
-fn read(path: &Path) -> io::Result<Vec<Value>> {
+/// Returns the saved entries, or `None` for a missing or truncated file, which PM2 skips.
+fn read(path: &Path) -> io::Result<Option<Vec<Value>>> {
     let file = match rustix::fs::open(path, OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()) {
-        Err(Errno::NOENT) => return Ok(Vec::new()),
+        Err(Errno::NOENT) => return Ok(None),
         opened => File::from(opened?),
     };
     if file.metadata()?.len() > FILE_BYTES_MAX {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
     match serde_json::from_str(&io::read_to_string(file.take(FILE_BYTES_MAX))?) {
-        Err(error) if error.is_eof() => Ok(Vec::new()),
-        entries => Ok(entries?),
+        Err(error) if error.is_eof() => Ok(None),
+        entries => Ok(Some(entries?)),
     }
 }
 
 fn edit(path: &Path, name: &str, change: impl Fn(&mut Value)) -> Result<(), files::Error> {
-    let saved = read(path).map_err(io_context("read", path))?;
+    let Some(saved) = read(path).map_err(io_context("read", path))? else {
+        return Ok(());
+    };
     let mut entries = saved.clone();
     entries
         .iter_mut()
@@ -189,6 +228,33 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn boot_risk_comes_from_the_first_usable_list() {
+        let directory = tempfile::tempdir().unwrap();
+        let app = App {
+            name: "db".to_owned(),
+            home: directory.path().into(),
+        };
+        let online =
+            r#"[{"name": "web", "status": "stopped"}, {"name": "db", "status": "online"}]"#;
+        let stopped = r#"[{"name": "db", "status": "stopped"}]"#;
+        let risk = |list: &str, backup: &str| {
+            fs::write(app.home.join(FILES[0]), list).unwrap();
+            fs::write(app.home.join(FILES[1]), backup).unwrap();
+            find_boot_risk(&app, None)
+        };
+        assert!(matches!(
+            find_boot_risk(&app, None),
+            Some(BootRisk::Omitted)
+        ));
+        assert!(risk(online, stopped).is_none());
+        assert!(risk("[{", online).is_none());
+        assert!(matches!(risk(stopped, online), Some(BootRisk::Stopped)));
+        assert!(matches!(risk("[{", stopped), Some(BootRisk::Stopped)));
+        assert!(matches!(risk("[]", online), Some(BootRisk::Omitted)));
+        assert!(matches!(risk("{}", online), Some(BootRisk::Unreadable(_))));
+    }
 
     #[test]
     fn only_the_named_entry_changes() {

@@ -28,6 +28,7 @@ use self::advice::DRAIN_FIRST;
 pub use self::advice::pm2_shell_command;
 pub(crate) use self::daemon::is_pm2;
 use self::daemon::pm2_daemon;
+pub use self::dump::{BootRisk, boot_risk};
 use self::ecosystem::EcosystemFile;
 pub use self::stored::{App, StoredApp};
 use super::external::{ServiceBackend, ServiceState, ServiceStatus, run, run_unchecked};

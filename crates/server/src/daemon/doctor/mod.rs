@@ -252,8 +252,10 @@ pub async fn warnings(config: &Config, path: &Path) -> Vec<(&'static str, String
     let expiring = super::certificates::describe(config, path, WaitKind::Offer);
     let setup = super::database_setup::warnings(config, pid).await;
     let vault = super::database_setup::vault_warning(config, pid).await;
+    let boot = pid.and_then(super::database_setup::boot_warning);
     let warnings = [
         ("vault", vault.as_deref()),
+        ("start at boot", boot.as_deref()),
         ("certificate renewal", expiring.as_deref()),
         ("database user", same_user),
         ("release origins", unrestricted.await),
