@@ -63,6 +63,9 @@ traits! {
     [Debug + Display + Copy + Ord + Serialize + DeserializeOwned] for FailureClass, Millis;
     [Default + Hash + FromStr] for Millis;
     [StdError] for BinaryError, FileError;
+    [From<NotAllowed>] for BinaryError;
+    [Display] for SpaceShortage;
+    [From<PathBuf> + for<'a> From<&'a Path> + for<'a> From<&'a PathBuf> + for<'a> From<&'a Install>] for Install;
     [StdError + Clone + Eq] for FetchError, HealthError, MalformedDigest, NotAllowed;
 }
 
@@ -114,7 +117,7 @@ async fn methods(client: Client, mut prepared: Prepared, config: FetchConfig) {
     let _: fn(PathBuf, Option<PathBuf>) -> Install = Install::new;
     let _: fn(Install, Option<PathBuf>) -> Install = Install::with_shared;
     let _: [fn(&Install) -> &Path; 2] = [Install::program, Install::swap_path];
-    let _: fn(&Install) -> Option<&Path> = Install::link;
+    let _: [fn(&Install) -> Option<&Path>; 2] = [Install::link, Install::shared];
     let _: fn(&Install, &Path) -> PathBuf = Install::program_of;
     let _: fn(&Install) -> PathBuf = Install::installed_file;
     let _: fn(&Install) -> bool = Install::has_other_files;

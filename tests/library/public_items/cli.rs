@@ -1,5 +1,6 @@
 //! The released items of `cli`, and the numbers of the exit codes.
 
+use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::process::ExitCode;
 
@@ -82,12 +83,17 @@ async fn functions() {
     let _: Exit = run(any::<Globals>(), any::<Verb>()).await;
     let _: fn() -> Cli = Cli::read;
     let _: fn(Option<&str>) -> Cli = Cli::read_with_commit;
+    let _: fn(Vec<OsString>, _) -> Result<Cli, clap::Error> = Cli::parse_args;
     let _: fn(bool, &str, &str) -> Result<(), Failure> = typed;
     let _: &str = exit::HELP;
     let _: fn(&_, UpdateStatus) -> Exit = Exit::of_plan;
     let _: Failure = Failure::usage("message");
     let _: [fn(&Failure) -> Exit; 2] = [Failure::exit, Failure::report];
     let _: [fn(&str); 3] = [say::data, say::remark, say::tell];
+    let _: [fn(&str); 3] = [say::verbatim, say::remark_verbatim, say::secret];
+    let _: fn(&str) -> String = say::sanitize;
+    let _: fn(Exit) -> Exit = say::finish;
+    say::note!("{} nodes", any::<usize>());
     let _: fn(&str) -> std::io::Result<()> = say::written;
     let _: fn(usize) = say::erase;
     let _: fn() -> bool = say::is_one_stream;

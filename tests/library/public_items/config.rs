@@ -43,6 +43,7 @@ fields! {
         credentials_file: Option<PathBuf>, ca_file: Option<PathBuf>, tls_name: Option<String>, timeout: _,
         rejoin_evidence: RejoinEvidence, http: Option<Http>, stop_signal: Option<StopSignal>,
         carry_secrets: Option<bool>, inventory: BTreeMap<String, Counter>, shared_path: Option<PathBuf>,
+        ecosystem_file: Option<PathBuf>, clients_wait: Option<bool>, ignore_statements: bool,
     }
     Commands { start: Vec<String>, status: Vec<String> }
     Http {

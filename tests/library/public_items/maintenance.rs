@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use aegis_updates::maintenance::*;
+use aegis_updates::orchestrator::Connection;
 use futures_util::future::BoxFuture;
 
 use super::*;
@@ -68,6 +69,7 @@ traits! {
         SessionCompatibilityPlan;
     [Debug + Clone + Eq + From<Vec<Reason>>] for Decision;
     [Debug + Display + Copy + Ord] for Epoch;
+    [Display] for Transition;
     [Debug + Display + Clone + Eq] for AuthorityId;
     [Debug + Display + Copy + Ord + Hash + FromStr + Serialize + DeserializeOwned] for Hash32;
     [Debug + Display + Clone + Eq + FromStr + Serialize + DeserializeOwned] for Window;
@@ -89,6 +91,8 @@ fn functions() {
     let _: Source = Arc::new(|_: String| any::<BoxFuture<'static, Result<Vec<u8>, Error>>>());
     let _: aegis_updates::orchestrator::Error = any::<Error>();
     let _: AuthorityId = AuthorityId::new("name");
+    let _: fn(MaintenanceService, Connection) -> MaintenanceService =
+        MaintenanceService::with_connection;
     let _: fn(&CurrentState) -> Hash32 = CurrentState::compute_digest;
     let _: fn(&[u8]) -> Hash32 = Hash32::of;
     let _: fn(&Hash32) -> &[u8; 32] = Hash32::as_bytes;

@@ -7,6 +7,8 @@
 //! `exact_variants!`. Use `fields!` and `variants!` only for types that may grow: configuration and command-line types,
 //! `#[non_exhaustive]` types, and structs with a private field. A type without a released path may grow too, because a
 //! caller cannot name it in a literal or a pattern.
+//!
+//! List a generic function in `bounds` too.
 
 #![allow(dead_code, deprecated, unused_imports, clippy::type_complexity)]
 
@@ -79,6 +81,7 @@ fn any<T>() -> T {
 }
 
 mod binary;
+mod bounds;
 mod cli;
 mod config;
 mod daemon;

@@ -10,6 +10,13 @@ use super::*;
 
 const _: [&str; 2] = [CONTROL_SOCKET_VARIABLE, VERSION];
 
+fields! {
+    PlanReport {
+        plan: UpdatePlan, detail: Option<String>, findings: Vec<Finding>, approved_by: Vec<String>,
+        approvals_needed: usize, statement: String,
+    }
+    Finding { node: String, message: String }
+}
 exact_fields! {
     ClusterNode { node_id: String, name: String, address: String, is_leader: bool }
     UpdatePlan {
@@ -26,9 +33,9 @@ exact_variants! {
     UpdateStatus { Pending, InProgress, Paused, RollingBack, Completed, Failed, RolledBack, Cancelled }
 }
 traits! {
-    [Debug + Clone] for UpdateOrchestrator;
-    [Debug + Clone + PartialEq] for UpdatePlan;
-    [Debug + Clone + Eq] for ClusterNode;
+    [Debug + Clone] for UpdateOrchestrator, Connection;
+    [Debug + Clone + PartialEq] for UpdatePlan, PlanReport;
+    [Debug + Clone + Eq] for ClusterNode, Finding;
     [Debug + Copy + Eq + Serialize + DeserializeOwned] for UpdateStatus;
     [StdError + Clone + Eq] for Error;
     [Debug + Clone + Eq + Serialize + DeserializeOwned] for NodeVersion, ClusterVersionInfo;
@@ -50,4 +57,24 @@ async fn functions(
     let _: Result<(), Error> = rollback_nodes(&orchestrator, "id", &[node]).await;
     let _: Result<Applied, BinaryError> = restore_backup(path, path, digest).await;
     Ok(())
+}
+
+const fn connect(connection: Connection) -> UpdateOrchestrator {
+    UpdateOrchestrator::connect(connection)
+}
+
+async fn lifecycle(orchestrator: &UpdateOrchestrator, report: &PlanReport, key_file: &Path) {
+    let _: fn(&str, &str, Option<&[u8]>) -> Result<Connection, Error> = Connection::member;
+    let _: Result<ClusterVersionInfo, Error> = orchestrator.cluster_versions().await;
+    let _: Result<Vec<UpdatePlan>, Error> = orchestrator.list_plans().await;
+    let _: Result<PlanReport, Error> = orchestrator.plan_report("id").await;
+    let _: Result<String, Error> = orchestrator.roll_back_plan("id").await;
+    let _: Result<(), Error> = orchestrator.approve_plan(report, key_file).await;
+    let _: Result<(), Error> = orchestrator.pause_plan("id").await;
+    let _: Result<(), Error> = orchestrator.resume_plan("id").await;
+    let _: Result<(), Error> = orchestrator.resume_plan_forward("id").await;
+    let _: Result<(), Error> = orchestrator.retry_node("id", "node").await;
+    let _: Result<(), Error> = orchestrator.skip_node("id", "node").await;
+    let _: Result<(), Error> = orchestrator.cancel_plan("id").await;
+    let _: Result<(), Error> = orchestrator.wait_for_plan("id").await;
 }
