@@ -16,6 +16,7 @@ use aegis_updates_core::base::version::{Cluster, Supported};
 use aegis_updates_core::data::status::{LossCause, LostData};
 use aegis_updates_core::fleet::intent::{Permit, PermitKind};
 use aegis_updates_core::fleet::observation::{Database, Notice, Observation, Report};
+use aegis_updates_core::plans::progress::Progress;
 use aegis_updates_core::releases::distribution::SharingPolicy;
 use aegis_updates_core::state_machine::apply::apply;
 use aegis_updates_core::state_machine::commands::{
@@ -23,16 +24,19 @@ use aegis_updates_core::state_machine::commands::{
     OpenMembership, OpenTerm, PausePlan, PublishPolicy, RaiseVersion, RecordNoReturn, Settings,
     Tick,
 };
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_core::state_machine::state::{ClusterMeta, State};
 use aegis_updates_core::state_machine::submission::{Position, RequestKey, Submission};
 use aegis_updates_core::state_machine::{persistence, table};
+use aegis_updates_core::statements::Baseline;
 use aegis_updates_server::control::machine::encode_submission;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/encodings.json");
 const ME: MemberId = MemberId(1);
 /// The newest cluster version that a release supports.
-const RELEASED_VERSION: Cluster = Cluster(4);
+const RELEASED_VERSION: Cluster = Cluster(5);
 /// The stored names of that release's commands. Extend this list only when you record a release.
 const RELEASED_COMMANDS: &str = "
     AbortSnapshot AcceptPermit AcknowledgeLoss AdvanceAuthority AdvanceEpoch ApprovePlan
@@ -250,4 +254,48 @@ fn golden_file_decodes_to_same_values() {
     });
     let decoded = persistence::restore(rows).unwrap();
     assert_eq!(persistence::all_rows(&decoded).unwrap(), self::rows());
+}
+
+/// No fixture has these values, because they need the real Aegis or a wrong clock.
+#[test]
+fn version_5_values_keep_their_encoding() {
+    let counts = json!({ "total": 40, "failed": 9, "duration_ms": 70 });
+    let judgement =
+        |verdict: &str| json!({ "verdict": verdict, "before": counts, "after": counts });
+    assert_round_trip::<Baseline>(&json!({ "overall": counts, "peak": counts }));
+    for verdict in [
+        "Steady",
+        "Rose",
+        "Inconclusive",
+        "TooFew",
+        "NoBaseline",
+        "NoResponse",
+    ] {
+        assert_round_trip::<Report>(&json!({ "Statements": judgement(verdict) }));
+    }
+    for outlook in ["reboot_keeps_data", "reboot_may_lose_data", "falls_back"] {
+        assert_round_trip::<Progress>(&json!({
+            "status": "Updated",
+            "since_run_ms": 1,
+            "rollback_target": null,
+            "target": null,
+            "permitted": true,
+            "outlook": outlook,
+            "statements": judgement("Rose"),
+            "paused_for_statements": true,
+        }));
+    }
+    let mut head = json!(ClusterMeta::default());
+    head["clock_history"] = json!({
+        "jumps": [{ "to_ms": 90_000, "length_ms": 60_000, "age_ms": 5 }],
+        "corrected_index": 7,
+        "expired_metadata": [80_000],
+    });
+    assert_round_trip::<ClusterMeta>(&head);
+}
+
+fn assert_round_trip<T: Serialize + DeserializeOwned>(stored: &Value) {
+    let decoded: T = table::decode("sample", &table::encode(stored).unwrap()).unwrap();
+    let bytes = table::encode(&decoded).unwrap();
+    assert_eq!(rmp_serde::from_slice::<Value>(&bytes).unwrap(), *stored);
 }

@@ -1,18 +1,20 @@
 //! Starts the current build on each fixture. Each test checks that the API still reports the
 //! recorded contents, and finishes the plan that was active.
 //!
-//! `FORMAT_1`, `FORMAT_2` and `VERSION_2` to `VERSION_4` select the release by its storage format or
+//! `FORMAT_1`, `FORMAT_2` and `VERSION_2` to `VERSION_5` select the release by its storage format or
 //! cluster version, and `Scene` selects the status of the active plan.
 
 use std::fs;
 
+use aegis_updates_core::state_machine::persistence;
 use aegis_updates_raft::pki::{self, Authority, Credentials};
+use rocksdb::{DB, IteratorMode, Options};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, NEWEST_VERSION, NODES, SPARE};
 use crate::fixture::{
-    self, FORMAT_1, FORMAT_2, JOURNAL, Manifest, PENDING_PLAN, SPARE_PLAN, Scene, VERSION_2,
-    VERSION_3, VERSION_4,
+    self, FORMAT_1, FORMAT_2, JOURNAL, KEPT_WAIT_PLAN, Manifest, PENDING_PLAN, SPARE_PLAN, Scene,
+    VERSION_2, VERSION_3, VERSION_4, VERSION_5,
 };
 use crate::scenario::{self, NEW_VERSION, OLD_VERSION};
 
@@ -189,8 +191,80 @@ async fn version_4_paused_roll_resumes() {
 async fn version_4_rollback_completes_and_removed_node_gets_its_state_back() {
     let (mut cluster, manifest) = open(VERSION_4, Scene::RollingBack).await;
     roll_back(&cluster, &manifest).await;
+    rejoin_and_roll_back_spare(&mut cluster).await;
+}
 
-    scenario::join(&mut cluster, SPARE).await;
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
+async fn version_4_export_verifies_and_backup_restores() {
+    let cluster = verify_export_and_restore_backup(VERSION_4).await;
+    assert_policies_are_kept(&cluster, "db1").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
+async fn version_5_roll_in_progress_completes() {
+    let (cluster, manifest) = open(VERSION_5, Scene::InProgress).await;
+    assert_cache_floors_hold(&cluster).await;
+    complete(&cluster, &manifest).await;
+    assert_eq!(cluster.get("db1", "/cluster").await["version"], 5);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
+async fn version_5_paused_roll_resumes() {
+    let (cluster, manifest) = open(VERSION_5, Scene::Paused).await;
+    for node in NODES {
+        let response = cluster.get(node, &format!("/plans/{KEPT_WAIT_PLAN}")).await;
+        assert_eq!(response["plan"]["kept_waits"], json!(["drain"]), "{node}");
+    }
+    resume(&cluster, &manifest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
+async fn version_5_rollback_completes_and_removed_node_gets_its_state_back() {
+    let (mut cluster, manifest) = open(VERSION_5, Scene::RollingBack).await;
+    roll_back(&cluster, &manifest).await;
+    rejoin_and_roll_back_spare(&mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
+async fn version_5_export_verifies_and_backup_restores() {
+    let cluster = verify_export_and_restore_backup(VERSION_5).await;
+    assert_policies_are_kept(&cluster, "db1").await;
+}
+
+/// Reads the store directly, because the API does not report every stored field.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
+async fn version_5_rows_keep_every_field() {
+    let (cluster, _) = fixture::unpack(VERSION_5, Scene::Paused).await;
+    let path = cluster.path("db1/updater/raft/db");
+    let columns = ["meta", "log", "state", "journal"];
+    let db = DB::open_cf_for_read_only(&Options::default(), path, columns, false).unwrap();
+    let mut rows = Vec::new();
+    for row in db.iterator_cf(db.cf_handle("state").unwrap(), IteratorMode::Start) {
+        let (key, value) = row.unwrap();
+        rows.push((key.into_vec(), value.into_vec()));
+    }
+    let state = persistence::restore(rows.iter().cloned()).unwrap();
+
+    let token = state.tokens.values().find(|token| token.id == "monitor");
+    assert!(token.unwrap().rotated_wall_ms.is_some());
+    let hold = state.head.holds.values().next().unwrap();
+    assert_eq!(hold.since_wall_ms, Some(hold.until_wall_ms - 1_000));
+    let encoded = persistence::all_rows(&state).unwrap();
+    for row in &rows {
+        let key = String::from_utf8_lossy(&row.0);
+        assert!(encoded.contains(row), "the encoding of {key} has changed");
+    }
+}
+
+/// Joins the removed node again, and asserts that it has its label and its rollback target.
+async fn rejoin_and_roll_back_spare(cluster: &mut Cluster) {
+    scenario::join(cluster, SPARE).await;
     let nodes = cluster.get("db1", "/nodes").await.to_string();
     assert!(nodes.contains("role=spare"), "{nodes}");
     cluster
@@ -200,13 +274,6 @@ async fn version_4_rollback_completes_and_removed_node_gets_its_state_back() {
         .run("db1", &format!("rollback {SPARE_PLAN} --yes"))
         .await;
     assert!(cluster.database_health(SPARE).await.contains(OLD_VERSION));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs libfaketime: cargo xtask test --real"]
-async fn version_4_export_verifies_and_backup_restores() {
-    let cluster = verify_export_and_restore_backup(VERSION_4).await;
-    assert_policies_are_kept(&cluster, "db1").await;
 }
 
 /// Asserts that the node has the policies that `scenario::add_version_3_features` set.

@@ -45,6 +45,9 @@ async fn record_fixture() {
     if version >= Some(4) {
         scenario::add_version_4_features(&mut cluster).await;
     }
+    if version >= Some(5) {
+        scenario::add_version_5_features(&cluster).await;
+    }
     if version >= Some(3) {
         scenario::add_version_3_features(&cluster).await;
     }

@@ -12,11 +12,15 @@ use aegis_updates_core::base::digest::Digest;
 use serde_json::Value;
 
 use crate::cluster::{CURRENT_BUILD, Cluster, NODES, ORIGIN, SPARE, address};
-use crate::fixture::SPARE_PLAN;
+use crate::fixture::{KEPT_WAIT_PLAN, SPARE_PLAN};
 
 /// The `plan create` options for every plan. They shorten the waits after a node restarts, and make
 /// a quorum loss pause the plan instead of rolling it back.
 const PLAN_OPTIONS: &str = "--soak 200ms --ready-settle 100ms --on-quorum-loss pause";
+/// Creates a join token that lasts as long as the other tokens. Until the recording machine reboots,
+/// the cluster's clock can briefly jump to the real date despite libfaketime. Cluster version 5 undoes
+/// that jump, which changes the expiry time of every token that it expired.
+const JOIN_TOKEN: &str = "cluster join-token --ttl 90d";
 /// The version that `start_roll` installs.
 pub const NEW_VERSION: &str = "1.3.0";
 /// The version that the databases run after `add_history`.
@@ -108,7 +112,7 @@ pub async fn init(cluster: &mut Cluster) {
 
 /// Joins a host to the cluster, and starts its daemon.
 pub async fn join(cluster: &mut Cluster, node: &str) {
-    save_output(cluster, "join.token", "cluster join-token").await;
+    save_output(cluster, "join.token", JOIN_TOKEN).await;
     let join = format!("cluster join --config {node}/config.toml --join-token-file join.token");
     cluster.run(node, &join).await;
     cluster.start(node);
@@ -200,7 +204,7 @@ pub async fn add_version_2_features(cluster: &Cluster) {
         "token create --role cache --id shop",
     )
     .await;
-    save_output(cluster, "join.token", "cluster join-token --reusable").await;
+    save_output(cluster, "join.token", &format!("{JOIN_TOKEN} --reusable")).await;
 }
 
 /// Sets the policies and the setting that cluster version 3 introduced.
@@ -240,6 +244,26 @@ pub async fn add_version_4_features(cluster: &mut Cluster) {
         fs::remove_dir_all(data_dir.join(directory)).unwrap();
     }
     fs::remove_file(data_dir.join("member.json")).unwrap();
+}
+
+/// Stores the fields that cluster version 5 introduced: a plan's kept waits, and the times at which
+/// a token was rotated and a hold was placed.
+pub async fn add_version_5_features(cluster: &Cluster) {
+    let arguments = publish(cluster, "1.2.5") + " --drain-timeout 60s";
+    assert_eq!(create_plan(cluster, &arguments).await, KEPT_WAIT_PLAN);
+    cluster
+        .run("db1", &format!("plan cancel {KEPT_WAIT_PLAN} --yes"))
+        .await;
+    save_output(cluster, "viewer.token", "token rotate monitor --yes").await;
+    // An expired hold stays in the cluster state, and does not block the next roll.
+    cluster
+        .run("db1", "cluster hold --for 1s --reason audit")
+        .await;
+    let has_expired = async || {
+        let holds = cluster.try_get("db1", "/holds").await?["holds"].take();
+        holds.as_array()?.is_empty().then_some(())
+    };
+    cluster.wait_for("the hold has expired", has_expired).await;
 }
 
 /// Raises the cluster version to the newest. Retries until the leader knows what every member
