@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::host_setups::host::Host;
 
-/// With `RELEASE=COMMIT`, first records the package's choices as those of that release.
+/// With `RECORD=1`, also appends the package's new choices to the released ones.
 #[test]
 #[ignore = "needs the package and root: cargo xtask lab setups"]
 fn host_setups_adopt_keeps_its_names_and_paths() {
@@ -16,22 +16,25 @@ fn host_setups_adopt_keeps_its_names_and_paths() {
     host.run("TEST_HOST=1 ./adopt.sh > adopt.txt 2> adopt.log || { cat adopt.log; exit 1; }");
     let current = host.run("cat adopt.txt");
 
-    let released = interfaces.join("released");
-    if let Some(commit) = std::env::var_os("RELEASE") {
-        fs::write(released.join(commit).join("adopt.txt"), &current).unwrap();
-    }
-    let recorded: String = fs::read_dir(released)
-        .unwrap()
-        .filter_map(|release| fs::read_to_string(release.unwrap().path().join("adopt.txt")).ok())
-        .collect();
-    assert!(!recorded.is_empty(), "no release has adopt.txt");
-    let missing: Vec<_> = recorded
-        .lines()
-        .filter(|line| !current.lines().any(|other| other == *line))
-        .collect();
+    let path = interfaces.join("released/adopt.txt");
+    let recorded = fs::read_to_string(&path).unwrap();
+    assert!(!recorded.is_empty(), "adopt.txt is empty");
+    let missing = difference(&recorded, &current);
     assert!(
         missing.is_empty(),
         "these released choices have changed (see docs/reference/stability.md):\n{}",
         missing.join("\n")
     );
+    if std::env::var_os("RECORD").is_some() {
+        let mut lines: Vec<_> = recorded.lines().collect();
+        lines.extend(difference(&current, &recorded));
+        fs::write(path, lines.join("\n") + "\n").unwrap();
+    }
+}
+
+/// Returns the lines of `text` that `other` does not have.
+fn difference<'a>(text: &'a str, other: &str) -> Vec<&'a str> {
+    text.lines()
+        .filter(|line| !other.lines().any(|candidate| candidate == *line))
+        .collect()
 }

@@ -4,7 +4,7 @@
 //!
 //! Each test lists one kind of interface as a `Manifest`, from the source or from a real daemon
 //! (`Host`). It compares that with the manifests recorded in `released/`. The ignored test `record`
-//! writes those.
+//! adds to those.
 
 #![expect(
     clippy::disallowed_methods,
@@ -93,9 +93,9 @@ fn failed_rolls_keep_their_exit_codes_and_classes() {
 }
 
 #[test]
-#[ignore = "writes the manifests of the release named by RELEASE"]
+#[ignore = "with RECORD=1, adds this build to the released manifests"]
 fn record() {
-    let commit = std::env::var("RELEASE").expect("set RELEASE to the commit to record");
+    std::env::var_os("RECORD").expect("set RECORD=1 to record this build as a release");
     let mut manifests = scenario::observe();
     manifests.extend(api_manifests());
     manifests.push(("config", config::manifest()));
@@ -106,13 +106,7 @@ fn record() {
     if std::env::var_os(host::BINARY_VARIABLE).is_none() {
         manifests.extend(source_manifests());
     }
-    let directory = manifest::released_directory().join(commit);
-    std::fs::create_dir_all(&directory).unwrap();
-    for (name, manifest) in manifests {
-        if !manifest.is_empty() {
-            std::fs::write(directory.join(format!("{name}.txt")), manifest.to_string()).unwrap();
-        }
-    }
+    manifest::record(&manifests);
 }
 
 /// Returns the manifests that come from this checkout, not from the binary.

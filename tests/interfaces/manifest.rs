@@ -1,4 +1,4 @@
-//! The recorded interface of a release, and its comparison with the current build.
+//! The recorded interfaces of all releases, and their comparison with the current build.
 //!
 //! A manifest has one line per item: `KEY | PROPERTY PROPERTY ...`. The current build must have every recorded key
 //! with every recorded property. It may have more, except for new required inputs.
@@ -30,8 +30,12 @@ impl Manifest {
         self.item(key).insert(property.to_string());
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    /// Adds the items and properties of `other`. An input that became optional then has both
+    /// `required` and `optional`, and must stay optional.
+    fn merge(&mut self, other: &Self) {
+        for (key, properties) in &other.0 {
+            self.item(key).extend(properties.iter().cloned());
+        }
     }
 
     fn parse(text: &str) -> Self {
@@ -97,45 +101,27 @@ fn satisfies(current: &str, recorded: &str) -> bool {
     current == recorded || is_null_of(current, recorded) || is_null_of(recorded, current)
 }
 
-pub fn released_directory() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/interfaces/released")
+fn path(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/interfaces/released/{name}.txt"))
 }
 
-/// Returns the directory of each recorded release. It is named for the release's commit.
-fn releases() -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(released_directory()).expect("the manifests exist");
-    let mut releases: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
-    releases.sort();
-    releases
-}
-
-/// Reads one of a release's files. Returns an empty string if the release has no such file, for
-/// example because it had no metrics.
-fn read(release: &Path, name: &str) -> String {
-    std::fs::read_to_string(release.join(format!("{name}.txt"))).unwrap_or_default()
+fn read(name: &str) -> Manifest {
+    let text = std::fs::read_to_string(path(name)).expect(name);
+    assert!(!text.is_empty(), "{name}.txt is empty");
+    Manifest::parse(&text)
 }
 
 /// Returns the keys that any release has in the manifest `name`.
 pub fn recorded_keys(name: &str) -> BTreeSet<String> {
-    let keys = |release: PathBuf| Manifest::parse(&read(&release, name)).0.into_keys();
-    releases().into_iter().flat_map(keys).collect()
+    read(name).0.into_keys().collect()
 }
 
-/// Panics if the current build breaks a release, unless that release's `exceptions.txt` lists the break.
+/// Panics if the current build breaks a release.
 pub fn assert_compatible(current: &[(&str, Manifest)]) {
     let mut failures = Vec::new();
     for (name, manifest) in current {
-        assert!(!recorded_keys(name).is_empty(), "no release has {name}.txt");
-        for release in releases() {
-            let exceptions = read(&release, "exceptions");
-            let commit = release.file_name().unwrap().display();
-            for item in Manifest::parse(&read(&release, name)).breaking_changes(manifest) {
-                let item = format!("{name}: {item}");
-                if !exceptions.lines().any(|pattern| matches(pattern, &item)) {
-                    failures.push(format!("{commit} {item}"));
-                }
-            }
-        }
+        let breaks = read(name).breaking_changes(manifest);
+        failures.extend(breaks.iter().map(|item| format!("{name}: {item}")));
     }
     assert!(
         failures.is_empty(),
@@ -144,14 +130,17 @@ pub fn assert_compatible(current: &[(&str, Manifest)]) {
     );
 }
 
-/// Matches the whole text. `%` in the pattern stands for any characters.
-fn matches(pattern: &str, text: &str) -> bool {
-    let Some((prefix, rest)) = pattern.split_once('%') else {
-        return pattern == text;
-    };
-    text.strip_prefix(prefix).is_some_and(|text| {
-        (0..=text.len()).any(|offset| text.get(offset..).is_some_and(|tail| matches(rest, tail)))
-    })
+/// Merges the current build into the recorded manifests.
+///
+/// Panics without writing if the build breaks a release, because a new required input would no
+/// longer count as new once it is merged.
+pub fn record(current: &[(&str, Manifest)]) {
+    assert_compatible(current);
+    for (name, manifest) in current {
+        let mut recorded = read(name);
+        recorded.merge(manifest);
+        std::fs::write(path(name), recorded.to_string()).unwrap();
+    }
 }
 
 #[test]
@@ -170,6 +159,25 @@ fn comparison_reports_removals_and_new_requirements_but_not_additions() {
             "run --a | optional",
             "run --b",
             "run --c (new required input)",
+        ]
+    );
+}
+
+#[test]
+fn merged_manifest_keeps_the_checks_of_each_release() {
+    let older = "run\nrun --a | required\nout | at: id:string";
+    let newer = "run\nrun --a | optional\nout | at:number id:\nnew";
+    let mut merged = Manifest::parse(older);
+    merged.merge(&Manifest::parse(newer));
+    let breaks = |current| merged.breaking_changes(&Manifest::parse(current));
+    assert_eq!(breaks(newer), [""; 0]);
+    assert_eq!(
+        breaks("run\nrun --a | required\nout | at:string id:number\nnew\nnew --b | required"),
+        [
+            "out | at:number",
+            "out | id:string",
+            "run --a | optional",
+            "new --b (new required input)",
         ]
     );
 }
