@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use sha2::{Digest, Sha256};
+use aws_lc_rs::digest::{Context, SHA256};
 
 /// How long a process that does not match is rechecked. Between `fork` and `exec`, a new database
 /// shows its parent's command line, but only for far less than this.
@@ -113,9 +113,15 @@ pub fn open_executable(pid: u32) -> io::Result<File> {
 
 /// Returns the hex SHA-256 digest of `file`.
 pub fn digest(mut file: File) -> io::Result<String> {
-    let mut hasher = Sha256::new();
-    io::copy(&mut file, &mut hasher)?;
-    Ok(hex::encode(hasher.finalize()))
+    // On a processor without SHA instructions, AWS-LC is faster than `sha2`.
+    let mut hasher = Context::new(&SHA256);
+    let mut chunk = vec![0; 256 * 1024];
+    loop {
+        match file.read(&mut chunk)? {
+            0 => return Ok(hex::encode(hasher.finish())),
+            length => hasher.update(&chunk[..length]),
+        }
+    }
 }
 
 /// Returns whether a command line belongs to a database that uses `data_dir`.

@@ -3,8 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use sha2::{Digest, Sha256};
-
 /// A reference node binary with its version and digest.
 #[derive(Debug, Clone)]
 pub struct Release {
@@ -91,7 +89,7 @@ pub fn reference_node() -> PathBuf {
 
 /// Returns the hex SHA-256 digest of a file.
 pub fn digest_of(path: &Path) -> String {
-    let bytes = std::fs::read(path)
-        .unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));
-    hex::encode(Sha256::digest(bytes))
+    std::fs::File::open(path)
+        .and_then(crate::process::digest)
+        .unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()))
 }
