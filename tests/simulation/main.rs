@@ -31,6 +31,8 @@ mod scenarios;
 mod settings_recovery;
 mod stored_text;
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use aegis_updates_testbed::simulation::config::WorldConfig;
 use aegis_updates_testbed::simulation::coverage::Coverage;
 use aegis_updates_testbed::simulation::invariants;
@@ -144,6 +146,28 @@ fn recovery_with_settings() {
     run_seeds(settings_recovery::simulate, " --settings");
 }
 
+/// Runs the seeds that catch the seeded bugs, except those in the default range.
+#[test]
+fn known_seeds() {
+    let text = include_str!("../../xtask/src/seeded_bugs/known_seeds.json");
+    let known: BTreeMap<&str, BTreeMap<&str, u64>> = serde_json::from_str(text).unwrap();
+    for (test, bugs) in known {
+        let (simulate, flags): (Simulate, _) = match test {
+            "seeds" => (simulate, ""),
+            "recovery_with_data" => (data_recovery::simulate, " --data"),
+            "recovery_with_quorum" => (quorum_recovery::simulate, " --quorum"),
+            "recovery_with_primary" => (primary_recovery::simulate, " --primary"),
+            "recovery_with_settings" => (settings_recovery::simulate, " --settings"),
+            _ => panic!("known_seeds.json names the unknown test {test}"),
+        };
+        for &seed in BTreeSet::from_iter(bugs.into_values()).range(SEEDS_DEFAULT + 1..) {
+            println!("{test}: seed {seed}");
+            let passed = run(simulate, seed, false).failure.is_none();
+            assert!(passed, "{}", failure_report(simulate, seed, flags));
+        }
+    }
+}
+
 /// Runs the seeds that the environment selects, and fails on any violation. `flags` select the same
 /// kind of run in `cargo xtask simulate`.
 #[expect(
@@ -225,7 +249,7 @@ fn failure_report(simulate: Simulate, seed: u64, flags: &str) -> String {
 
 #[test]
 fn same_seed_produces_same_trace() {
-    let mut hashes = std::collections::BTreeSet::new();
+    let mut hashes = BTreeSet::new();
     // Storing the trace (`true`) must not change it.
     for seed in 1..=20 {
         let (once, twice) = (

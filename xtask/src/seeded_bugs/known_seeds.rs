@@ -1,5 +1,7 @@
 //! Stores the simulation seed that last caught each bug. Trying it first saves a search of up to
 //! thousands of seeds. After a change to the simulation, the search replaces the outdated seeds.
+//!
+//! The simulation's `known_seeds` test also runs these seeds, without the bugs.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,7 +11,8 @@ use crate::shell::{Failure, error_at, log};
 
 pub struct KnownSeeds {
     path: PathBuf,
-    seeds: BTreeMap<String, u64>,
+    /// The seeds by simulation test and bug.
+    seeds: BTreeMap<String, BTreeMap<String, u64>>,
 }
 
 impl KnownSeeds {
@@ -20,12 +23,13 @@ impl KnownSeeds {
         Ok(Self { path, seeds })
     }
 
-    pub fn get(&self, bug: &str) -> Option<u64> {
-        self.seeds.get(bug).copied()
+    pub fn get(&self, test: &str, bug: &str) -> Option<u64> {
+        self.seeds.get(test)?.get(bug).copied()
     }
 
-    pub fn record(&mut self, bug: &str, seed: u64) -> Result<(), Failure> {
-        if self.seeds.insert(bug.to_owned(), seed) == Some(seed) {
+    pub fn record(&mut self, test: &str, bug: &str, seed: u64) -> Result<(), Failure> {
+        let seeds = self.seeds.entry(test.to_owned()).or_default();
+        if seeds.insert(bug.to_owned(), seed) == Some(seed) {
             return Ok(());
         }
         let path = self.path.display();

@@ -48,7 +48,8 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         let started = Instant::now();
         let mut is_caught = false;
         for detector in bug.detectors {
-            let verdict = judge(bug.name, detector, seeds.get(bug.name), |run, enabled| {
+            let known_seed = seeds.get(detector.test, bug.name);
+            let verdict = judge(bug.name, detector, known_seed, |run, enabled| {
                 runner.execute(run, enabled)
             })?;
             is_caught = matches!(verdict, Verdict::Caught(..));
@@ -58,7 +59,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
                     if let Some(seed) = seed
                         && detector.executable == "simulation"
                     {
-                        seeds.record(bug.name, seed)?;
+                        seeds.record(detector.test, bug.name, seed)?;
                     }
                     (detector.executable, message)
                 }
