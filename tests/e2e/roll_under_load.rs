@@ -10,11 +10,11 @@ async fn roll_under_load_fails_no_request() {
     let result = scenarios::roll(&mut cluster, &Recipe::healthy("1.1.0"))
         .await
         .unwrap();
-    // Ignore two checks that depend on how busy the machine is. `load` checks the request rate.
+    // Ignore two checks that depend on how busy the machine is. `rate` checks the request rate.
     // `observer` checks that the test scanned the process list often enough.
     let failed_checks: Vec<_> = check_all(&result.result)
         .into_iter()
-        .filter(|verdict| !verdict.ok && !["load", "observer"].contains(&verdict.name))
+        .filter(|verdict| !verdict.ok && !["rate", "observer"].contains(&verdict.name))
         .collect();
     assert!(failed_checks.is_empty(), "{failed_checks:#?}");
     assert!(result.result.load.sent.len() > 1_000);

@@ -187,7 +187,7 @@ fn expected(fixture: &Fixture) -> Expected {
 /// Returns the failed checks, except the load rate and the observer's scan gaps. Those depend on
 /// how busy the machine is with other tests.
 fn failed_checks(result: &ScenarioResult) -> Vec<Verdict> {
-    let machine_dependent = ["load", "observer"];
+    let machine_dependent = ["rate", "observer"];
     let verdicts = check_all(result).into_iter();
     verdicts
         .filter(|verdict| !verdict.ok && !machine_dependent.contains(&verdict.name))

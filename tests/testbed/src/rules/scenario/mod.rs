@@ -28,6 +28,7 @@ pub fn check_all(scenario: &ScenarioResult) -> Vec<Verdict> {
         plan::order(scenario),
         traffic::requests(scenario),
         traffic::load_was_sufficient(scenario),
+        traffic::rate(scenario),
         traffic::writes(scenario),
         databases::availability(scenario),
         databases::starts(scenario),

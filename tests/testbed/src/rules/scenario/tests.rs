@@ -256,7 +256,7 @@ fn summary_reports_the_same_pid_only_for_a_surviving_process() {
 #[test]
 fn each_defect_fails_its_check() {
     // Each case is the name of a check and a defect that must fail it.
-    let cases: [(&str, Defect); 16] = [
+    let cases: [(&str, Defect); 17] = [
         ("data", &|result| {
             result.extra_checks.push(Verdict {
                 name: "data",
@@ -282,6 +282,7 @@ fn each_defect_fails_its_check() {
             result.load.sent.retain(|sent| sent.start_us > 12_000_000)
         }),
         ("load", &|result| result.connections = 7),
+        ("rate", &|result| result.expected.rate_min_per_s = 10_000.0),
         ("writes", &|result| result.read_back.checked = 0),
         ("writes", &|result| result.expected.writes_min = 2),
         ("writes", &|result| {

@@ -32,14 +32,6 @@ pub(super) fn requests(scenario: &ScenarioResult) -> Verdict {
 /// failures would prove nothing.
 pub(super) fn load_was_sufficient(scenario: &ScenarioResult) -> Verdict {
     let (first, last) = (scenario.load.sent.first(), scenario.load.sent.last());
-    let span_us = first
-        .zip(last)
-        .map_or(0, |(first, last)| last.start_us - first.start_us);
-    let rate = if span_us == 0 {
-        0.0
-    } else {
-        scenario.load.sent.len() as f64 * 1e6 / span_us as f64
-    };
     let fact_times_us = || scenario.facts.iter().map(|fact| fact.at_ms * 1_000);
     let covers_plan = first
         .zip(fact_times_us().min())
@@ -50,15 +42,13 @@ pub(super) fn load_was_sufficient(scenario: &ScenarioResult) -> Verdict {
             .is_some_and(|(last, fact)| last.end_us + 1_000 >= fact);
     let expected = &scenario.expected;
     let ok = scenario.load.sent.len() >= expected.requests_min
-        && rate >= expected.rate_min_per_s
         && scenario.connections >= expected.connections_min
         && covers_plan;
     let mut detail = format!(
-        "{} requests, {rate:.0}/s on {} connections (minimum: {}, {:.0}/s, {})",
+        "{} requests on {} connections (minimum: {} on {})",
         scenario.load.sent.len(),
         scenario.connections,
         expected.requests_min,
-        expected.rate_min_per_s,
         expected.connections_min
     );
     if !covers_plan {
@@ -68,6 +58,23 @@ pub(super) fn load_was_sufficient(scenario: &ScenarioResult) -> Verdict {
         name: "load",
         ok,
         detail,
+    }
+}
+
+/// Checks the request rate. It is separate from `load`, because a busy machine can fall short of it.
+pub(super) fn rate(scenario: &ScenarioResult) -> Verdict {
+    let sent = &scenario.load.sent;
+    let rate = match sent.as_slice() {
+        [first, .., last] if last.start_us > first.start_us => {
+            sent.len() as f64 * 1e6 / (last.start_us - first.start_us) as f64
+        }
+        _ => 0.0,
+    };
+    let minimum = scenario.expected.rate_min_per_s;
+    Verdict {
+        name: "rate",
+        ok: rate >= minimum,
+        detail: format!("{rate:.0} requests/s (minimum: {minimum:.0})"),
     }
 }
 
