@@ -112,10 +112,9 @@ const DRAIN_FLAGS: &[&str] = &[
 /// Returns whether the argument affects the command at `path`, such as `node drain`.
 pub fn applies(path: &str, arg: &Arg) -> bool {
     let is_listed_in = |paths: &[&str]| {
-        // The trailing spaces make an entry match whole words only, so `config` covers `config
-        // check`.
-        let covers_path = |entry: &&str| format!("{path} ").starts_with(&format!("{entry} "));
-        paths.iter().any(covers_path)
+        // An entry matches whole words only, so `config` covers `config check`.
+        let mut rests = paths.iter().filter_map(|entry| path.strip_prefix(entry));
+        rests.any(|rest| rest.is_empty() || rest.starts_with(' '))
     };
     // Positional arguments always apply.
     let Some(flag) = arg.get_long() else {

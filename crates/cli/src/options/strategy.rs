@@ -3,6 +3,8 @@
 //! The structs are serialized into the request, so their field names must match the API's. Omitted
 //! flags keep the server's defaults.
 
+use std::sync::LazyLock;
+
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::plans::deadlines::InFlight;
@@ -155,7 +157,10 @@ pub(crate) struct DeadlineArgs {
 /// Returns the default value of a strategy field, spelled as on the command line. Returns `None`
 /// unless the default is a string or a number.
 pub(crate) fn default_of(field: &str) -> Option<String> {
-    let defaults = serde_json::to_value(Strategy::default()).ok()?;
+    // Each start of the binary calls this for every flag of every command.
+    static DEFAULTS: LazyLock<Option<Value>> =
+        LazyLock::new(|| serde_json::to_value(Strategy::default()).ok());
+    let defaults = DEFAULTS.as_ref()?;
     let deadlines = defaults.get("deadlines").and_then(|inner| inner.get(field));
     match deadlines.or_else(|| defaults.get(field))? {
         Value::String(text) => Some(text.replace('_', "-")),
