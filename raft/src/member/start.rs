@@ -2,8 +2,10 @@
 //! Raft core, the listener and the background tasks. It also initializes a new cluster.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::{Arc, Mutex};
 
+use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Config, SnapshotPolicy};
 use tokio::sync::watch;
@@ -16,7 +18,7 @@ use super::settings::{PeerSettings, Settings, Timing};
 use super::{Member, MemberInner};
 use crate::application::{Application, Node};
 use crate::network::{LeaderContact, Network, Router, Routes, Transport, serve};
-use crate::store::Store;
+use crate::store::{StateMachine, Store};
 use crate::types::{MembershipRecord, Raft};
 use crate::view::Participation;
 
@@ -29,6 +31,9 @@ const REPLICATED_ENTRIES_MAX: u64 = 512;
 /// restarted member is back within a second.
 const BACKOFF: &str = "50ms 100ms 200ms ...1s";
 
+/// Restores the application's state from the store.
+type Restore = Box<dyn FnOnce(&Store) -> io::Result<StateMachine> + Send>;
+
 impl Member {
     /// Starts a member on an open store. The member ID and the cluster name come from the store's
     /// identity.
@@ -36,6 +41,28 @@ impl Member {
         settings: Settings,
         store: Store,
         application: impl Application,
+        peers: PeerSettings,
+    ) -> Result<Self, StartError> {
+        let restore = Box::new(|store: &Store| store.state_machine(application));
+        Self::start_boxed(settings, store, restore, peers).await
+    }
+
+    /// An `async fn` is compiled in the crate that polls it. Boxing the future compiles openraft
+    /// once and at this crate's optimization level, instead of in every crate that starts a member.
+    #[inline(never)]
+    fn start_boxed(
+        settings: Settings,
+        store: Store,
+        restore: Restore,
+        peers: PeerSettings,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::start_tasks(settings, store, restore, peers))
+    }
+
+    async fn start_tasks(
+        settings: Settings,
+        store: Store,
+        restore: Restore,
         peers: PeerSettings,
     ) -> Result<Self, StartError> {
         let (id, cluster_name) = (
@@ -64,7 +91,7 @@ impl Member {
             &store.disk,
         )
         .map_err(|error| StartError::Credentials(error.to_string()))?;
-        let raft = start_core(config, &transport.network, &store, application).await?;
+        let raft = start_core(config, &transport.network, &store, restore).await?;
         let timing = settings.timing;
 
         // Start the peer listener. The member stays in `Verifying`, and does not vote, until its
@@ -143,12 +170,10 @@ async fn start_core(
     config: Config,
     network: &Network,
     store: &Store,
-    application: impl Application,
+    restore: Restore,
 ) -> Result<Raft, StartError> {
     let fatal = |error: &dyn std::fmt::Display| StartError::Fatal(error.to_string());
-    let state = store
-        .state_machine(application)
-        .map_err(|error| fatal(&error))?;
+    let state = restore(store).map_err(|error| fatal(&error))?;
     let log = store.log();
     let (member, config) = (store.identity().member, Arc::new(config));
     let raft = Raft::new(member, config, network.clone(), log, state)
