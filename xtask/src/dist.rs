@@ -31,8 +31,8 @@ const COMPLETIONS: [(&str, &str); 3] = [
 ];
 /// Debian requires an address. The project has none, so this one uses a reserved domain.
 const MAINTAINER: &str = "aegis-updates contributors <contributors@aegis-updates.example>";
-/// The Cargo profile of the packaged binary. It takes twice as long to compile as `release`.
-pub const DIST_PROFILE: &str = "small";
+/// The Cargo profile of the packaged binary.
+const PROFILE: &str = "small";
 /// The Debian maintainer scripts in `deploy/debian`.
 const SCRIPTS: [&str; 3] = ["postinst", "prerm", "postrm"];
 /// The options that unpack the tarball into a prefix.
@@ -46,7 +46,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
             "dist takes no arguments, got {argument:?}"
         )));
     }
-    let archives = build_archives(&setup::build_env()?, DIST_PROFILE)?;
+    let archives = build_archives(&setup::build_env()?)?;
     log("to install, run as root on each host:");
     if let Some(deb) = archives.deb {
         log(format!("  apt install {}", deb.display()));
@@ -59,13 +59,13 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Builds `aegis-updates` with the given Cargo profile and returns its path.
-pub fn program(build_env: &BuildEnv, profile: &str) -> Result<PathBuf, Failure> {
+/// Builds the packaged binary and returns its path.
+pub fn program(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
     let build = |commit: &str| {
         run(build_env
             .cargo()
             .env("AEGIS_UPDATES_BUILD_COMMIT", commit)
-            .args(["build", "--profile", profile, "--package", "aegis-updates"])
+            .args(["build", "--profile", PROFILE, "--package", "aegis-updates"])
             .args(["--bin", "aegis-updates"]))
     };
     let commit = clean_commit(build_env.workspace());
@@ -78,7 +78,7 @@ pub fn program(build_env: &BuildEnv, profile: &str) -> Result<PathBuf, Failure> 
     }
     Ok(build_env
         .target_directory()
-        .join(profile)
+        .join(PROFILE)
         .join("aegis-updates"))
 }
 
@@ -101,9 +101,9 @@ fn clean_commit(workspace: &Path) -> Option<String> {
     changes.is_empty().then_some(commit)
 }
 
-/// Builds the Debian package with the given Cargo profile and returns its path.
-pub fn package(build_env: &BuildEnv, profile: &str) -> Result<PathBuf, Failure> {
-    build_archives(build_env, profile)?.require_deb()
+/// Builds the Debian package and returns its path.
+pub fn package(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
+    build_archives(build_env)?.require_deb()
 }
 
 /// Packages another commit's binary with the units and scripts in that commit's `workspace`.
@@ -119,8 +119,8 @@ pub fn package_of(workspace: &Path, program: &Path, version: &str) -> Result<Pat
     package.build(&workspace.join("dist"))?.require_deb()
 }
 
-fn build_archives(build_env: &BuildEnv, profile: &str) -> Result<Archives, Failure> {
-    let program = program(build_env, profile)?;
+fn build_archives(build_env: &BuildEnv) -> Result<Archives, Failure> {
+    let program = program(build_env)?;
     let target = build_env.target_directory();
     let package = Package {
         workspace: build_env.workspace(),

@@ -93,7 +93,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
 /// Returns the package that `PACKAGE` names, or builds one. Two builds cannot run at once.
 pub fn package_to_test(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
     let Ok(path) = std::env::var("PACKAGE") else {
-        return dist::package(build_env, "release");
+        return dist::package(build_env);
     };
     log(format!("testing {path}, because PACKAGE is set"));
     fs::canonicalize(&path).map_err(error_at(&path))
@@ -102,7 +102,7 @@ pub fn package_to_test(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
 pub fn released_package(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
     let (commit, version) = UPGRADED_RELEASE;
     let (commit, program) = released::build(build_env, commit)?;
-    dist::package_of(&program.with_file_name(commit), &program, version)
+    dist::package_of(&released::unpack(build_env, &commit)?, &program, version)
 }
 
 pub fn lab_env() -> Result<BuildEnv, Failure> {

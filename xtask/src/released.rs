@@ -6,6 +6,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
+use aegis_updates_rocksdb_build::cache_home;
+
 use crate::executables::ignored_tests;
 use crate::real_aegis;
 use crate::setup::{self, BuildEnv};
@@ -16,14 +18,17 @@ const FORMAT_1: &str = "35a038b9";
 /// The commit of the release that supports only cluster version 1. Its daemons must work in one
 /// cluster with this build's.
 const VERSION_1: &str = "4e5226d1";
-/// The commits of the releases that added cluster versions 2 to 4. This build must also be able to
+/// The commits of the releases that added cluster versions 2 to 5. This build must also be able to
 /// roll back what their daemons rolled.
 const VERSION_2: &str = "d02c4980";
 const VERSION_3: &str = "9b674a50";
 const VERSION_4: &str = "5f6b0fe0";
+const VERSION_5: &str = "72ad7d90";
 
 /// The live upgrade tests, as (commit, test binary, filter).
-pub const UPGRADES: [(&str, &str, &str); 8] = [
+pub const UPGRADES: [(&str, &str, &str); 10] = [
+    (VERSION_5, "e2e", "real_aegis::upgrade::"),
+    (VERSION_5, "e2e", "two_builds::"),
     (VERSION_4, "e2e", "real_aegis::upgrade::"),
     (VERSION_4, "e2e", "two_builds::"),
     (VERSION_3, "e2e", "real_aegis::upgrade::"),
@@ -89,30 +94,41 @@ fn test_command(
     Ok(command)
 }
 
-/// Builds a commit once per target directory. Returns its short hash and its binary.
-pub fn build(build_env: &BuildEnv, commit: &str) -> Result<(String, PathBuf), Failure> {
-    let git = || {
-        let mut git = Command::new("git");
-        git.current_dir(build_env.workspace());
-        git
-    };
-    let commit =
-        capture_stdout(git().args(["rev-parse", "--short=8", &format!("{commit}^{{commit}}")]))?;
-    let commit = commit.trim().to_owned();
-    let target = build_env.target_directory().join("released");
-    let program = target.join(format!("aegis-updates-{commit}"));
-    if program.exists() {
-        return Ok((commit, program));
-    }
-    let (source, archive) = (target.join(&commit), target.join("source.tar"));
+/// Returns a git command for this repository.
+fn git(build_env: &BuildEnv) -> Command {
+    let mut git = Command::new("git");
+    git.current_dir(build_env.workspace());
+    git
+}
+
+/// Unpacks a commit's source into the target directory, and returns its path.
+pub fn unpack(build_env: &BuildEnv, commit: &str) -> Result<PathBuf, Failure> {
+    let source = build_env.target_directory().join("released").join(commit);
+    let archive = source.with_extension("tar");
     fs::create_dir_all(&source).map_err(error_at(source.display()))?;
-    run(git().args(["archive", &commit, "--output"]).arg(&archive))?;
+    run(git(build_env)
+        .args(["archive", commit, "--output"])
+        .arg(&archive))?;
     // The commits share a target directory. With the commit's date on its files, cargo would reuse
     // another commit's crates.
     run(Command::new("tar")
         .args(["--touch", "-xf"])
         .arg(&archive)
         .current_dir(&source))?;
+    Ok(source)
+}
+
+/// Builds a commit unless the user's cache has its binary. Returns its short hash and that binary.
+pub fn build(build_env: &BuildEnv, commit: &str) -> Result<(String, PathBuf), Failure> {
+    let revision = format!("{commit}^{{commit}}");
+    let commit = capture_stdout(git(build_env).args(["rev-parse", "--short=8", &revision]))?;
+    let commit = commit.trim().to_owned();
+    let program = cache_home()?.join(format!("aegis-updates/released/aegis-updates-{commit}"));
+    if program.exists() {
+        return Ok((commit, program));
+    }
+    let source = unpack(build_env, &commit)?;
+    let target = build_env.target_directory().join("released");
     // Fixtures need fail points and frequent Raft snapshots. The format 1 release has a different
     // name for that feature.
     let feature = match commit.as_str() {
@@ -122,12 +138,16 @@ pub fn build(build_env: &BuildEnv, commit: &str) -> Result<(String, PathBuf), Fa
     run(build_env
         .quick_cargo()
         .current_dir(&source)
-        // These commits have no build script that finds the cached library.
+        // The earlier commits have no build script that finds the cached library.
         .env("ROCKSDB_LIB_DIR", build_env.rocksdb.directory())
         .env("CARGO_TARGET_DIR", &target)
         .args(["build", "--locked", "--workspace", "--bin", "aegis-updates"])
         .args(["--features", feature]))?;
-    let built = target.join("debug/aegis-updates");
-    fs::rename(&built, &program).map_err(error_at(built.display()))?;
+    // The cache may be on another file system, and must never hold a partial binary under its name.
+    let partial = program.with_extension(std::process::id().to_string());
+    run(Command::new("install")
+        .arg("-D")
+        .args([&target.join("debug/aegis-updates"), &partial]))?;
+    fs::rename(&partial, &program).map_err(error_at(program.display()))?;
     Ok((commit, program))
 }

@@ -24,7 +24,7 @@ impl Benchmarks {
             old_etcd::program().ok_or_else(|| Failure("an older etcd is required".to_owned()))?;
         Ok(Self {
             programs: [
-                ("UPDATER", dist::program(build_env, dist::DIST_PROFILE)?),
+                ("UPDATER", dist::program(build_env)?),
                 (real_aegis::ENV_VAR, real_aegis::ensure_servers(build_env)?),
                 (old_etcd::ENV_VAR, old_etcd),
             ],
