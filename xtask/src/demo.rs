@@ -16,21 +16,12 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         log(format!("warning: {missing}"));
     }
     let build_env = setup::build_env()?;
-    // Reuse the `dev` build if there is one. Building the tests produces everything needed here.
-    let (mut cargo, profile, directory) = if build_env
-        .target_directory()
-        .join("debug/aegis-updates")
-        .exists()
-    {
-        (build_env.test_cargo(), "dev", "debug")
-    } else {
-        (build_env.cargo(), "demo", "demo")
-    };
-    run(cargo
-        .args(["build", "--workspace", "--profile", profile])
+    run(build_env
+        .test_cargo()
+        .args(["build", "--workspace"])
         .args(["--bin", "aegis-updates", "--bin", "aegis-updates-demo"])
         .args(["--example", "reference-node"]))?;
-    let build_dir = build_env.target_directory().join(directory);
+    let build_dir = build_env.target_directory().join("debug");
     let mut demo = Command::new(build_dir.join("aegis-updates-demo"));
     demo.arg("--updater")
         .arg(build_dir.join("aegis-updates"))

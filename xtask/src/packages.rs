@@ -107,12 +107,13 @@ fn describe_missing(tools: &[Tool], has_apt: bool) -> Option<String> {
     (!programs.is_empty()).then(|| format!("missing programs: {}. {remedy}", programs.join(", ")))
 }
 
-/// Installs `cargo-NAME` if it is missing.
-pub fn install_cargo_tool(name: &str) -> Result<(), Failure> {
+/// Installs this version of `cargo-NAME`, unless some version is installed. The newest one may need a
+/// newer Rust than the project does.
+pub fn install_cargo_tool(name: &str, version: &str) -> Result<(), Failure> {
     if succeeds(cargo().args([name, "--version"])) {
         return Ok(());
     }
-    run(cargo().args(["install", "--locked", &format!("cargo-{name}")]))
+    run(cargo().args(["install", "--locked", &format!("cargo-{name}@{version}")]))
 }
 
 pub fn is_root() -> bool {

@@ -96,6 +96,8 @@ fn install_command(target_directory: &Path, version: &str, root: &Path) -> Comma
         .env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1")
         .env("CARGO_PROFILE_RELEASE_LTO", "off")
         .env("CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "16")
+        // Each roll hashes and copies the binary several times.
+        .env("CARGO_PROFILE_RELEASE_STRIP", "symbols")
         .args(["install", "aegis-server", "--locked", "--version", version])
         .arg("--root")
         .arg(root)

@@ -9,7 +9,7 @@ use std::process::Command;
 use aegis_updates_rocksdb_build::Library;
 
 use crate::cargo_metadata::Metadata;
-use crate::shell::{Failure, cargo};
+use crate::shell::{Failure, cargo, log};
 use crate::{packages, pm2, python};
 
 /// A prepared build environment, which creates cargo commands.
@@ -59,6 +59,20 @@ pub fn without_rocksdb() -> Result<BuildEnv, Failure> {
     })
 }
 
+pub fn is_ci() -> bool {
+    std::env::var("CI").is_ok_and(|value| !["", "0", "false"].contains(&value.as_str()))
+}
+
+/// Returns the compiler flag that makes lints errors in CI and warnings elsewhere. Each Rust release
+/// adds lints, and Clippy denies some of them by default.
+pub fn lint_level() -> &'static str {
+    if is_ci() {
+        "-Dwarnings"
+    } else {
+        "--cap-lints=warn"
+    }
+}
+
 impl BuildEnv {
     pub fn cargo(&self) -> Command {
         let mut command = cargo();
@@ -81,16 +95,20 @@ impl BuildEnv {
         command
     }
 
-    /// Returns a cargo command for the one build that all test commands share.
+    /// Returns a cargo command for the one build that the demo and all test commands share.
     ///
     /// It compiles with `clippy-driver`, which lints and produces binaries in one pass. A separate
-    /// `cargo clippy` would process every crate a second time.
+    /// `cargo clippy` would process every crate a second time. Only CI requires Clippy.
     pub fn test_cargo(&self) -> Command {
         let mut command = self.quick_cargo();
         let driver = Path::new(command.get_program()).with_file_name("clippy-driver");
-        command
-            .env("RUSTC_WORKSPACE_WRAPPER", driver)
-            .env("CLIPPY_ARGS", "-Dwarnings");
+        if is_ci() || driver.exists() {
+            command
+                .env("RUSTC_WORKSPACE_WRAPPER", driver)
+                .env("CLIPPY_ARGS", lint_level());
+        } else {
+            log("warning: not linting; to install Clippy, run `rustup component add clippy`");
+        }
         command
     }
 

@@ -7,6 +7,9 @@ mod release;
 mod release_build;
 mod scripts;
 
+use std::panic::resume_unwind;
+use std::thread;
+
 use aegis_updates_rocksdb_build::cache_home;
 
 use crate::setup::BuildEnv;
@@ -36,12 +39,12 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
 /// Runs the tests that `cargo test` runs, starting with those that are quickest to build.
 fn run_first_level() -> Result<(), Failure> {
     packages::require(packages::STANDARD_TOOLS)?;
-    packages::install_cargo_tool("nextest")?;
+    packages::install_cargo_tool("nextest", "0.9.143")?;
     let build_env = setup::without_rocksdb()?;
     run(build_env.cargo().args(["fmt", "--all", "--check"]))?;
     run(build_env
         .test_cargo()
-        .args(["nextest", "run", "--lib"])
+        .args(["nextest", "run", "--profile=early", "--lib"])
         .args(EARLY_PACKAGES.map(|name| format!("--package={name}")))
         // This package has no library, so it builds nothing here. Selecting it gives the
         // dependencies the same features as in the next build, which therefore reuses them.
@@ -61,8 +64,12 @@ fn run_real_level() -> Result<(), Failure> {
     run_first_level()?;
     let build_env = real_env()?;
     ignored::check(&build_env)?;
-    scripts::check(build_env.workspace())?;
-    release_build::check(&build_env)?;
+    // Each of these mostly uses one core.
+    thread::scope(|scope| {
+        let scripts = scope.spawn(|| scripts::check(build_env.workspace()));
+        release_build::check(&build_env)?;
+        scripts.join().unwrap_or_else(|panic| resume_unwind(panic))
+    })?;
     run(build_env
         .test_cargo()
         .args(["nextest", "run", "--profile=real", "--run-ignored=only"]))

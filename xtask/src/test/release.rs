@@ -32,7 +32,7 @@ pub fn execute(selected: &[&str]) -> Result<(), Failure> {
         super::prepare_real_level()?;
     }
     if is_selected("deny") {
-        packages::install_cargo_tool("deny")?;
+        packages::install_cargo_tool("deny", "0.22.3")?;
     }
     let parts: Vec<_> = PARTS.iter().filter(|part| is_selected(part.name)).collect();
     let mut outcomes = run_lane(&parts, Lane::Alone, None);

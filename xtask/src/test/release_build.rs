@@ -2,7 +2,7 @@
 
 use aegis_updates_rocksdb_build::cache_home;
 
-use crate::setup::BuildEnv;
+use crate::setup::{BuildEnv, is_ci, lint_level};
 use crate::shell::{Failure, run};
 
 /// Lints the product and builds its API documentation.
@@ -10,8 +10,7 @@ use crate::shell::{Failure, run};
 /// It has its own target directory, because `cargo clippy` would invalidate the tests' build. CI runs
 /// in a fresh clone, so it keeps that directory in the user's cache.
 pub fn check(build_env: &BuildEnv) -> Result<(), Failure> {
-    let is_ci = std::env::var_os("CI").is_some();
-    let target = match is_ci {
+    let target = match is_ci() {
         true => cache_home()?.join("aegis-updates/release-check"),
         false => build_env.target_directory().join("release-check"),
     };
@@ -20,14 +19,14 @@ pub fn check(build_env: &BuildEnv) -> Result<(), Failure> {
         command.env("CARGO_TARGET_DIR", &target);
         command
     };
-    if is_ci {
+    if is_ci() {
         // Cargo compares modification times, which say nothing about another clone's files.
         run(cargo().args(["clean", "--workspace"]))?;
     }
-    run(cargo().args(["clippy", "--lib", "--bins", "--", "-Dwarnings"]))?;
+    run(cargo().args(["clippy", "--lib", "--bins", "--", lint_level()]))?;
     run(cargo()
         .args(["doc", "--no-deps", "--lib"])
-        .env("RUSTDOCFLAGS", "-Dwarnings"))
+        .env("RUSTDOCFLAGS", lint_level()))
 }
 
 #[cfg(test)]
