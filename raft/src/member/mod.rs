@@ -203,6 +203,12 @@ impl Member {
         disk.journal(from, to, limit, backwards)
     }
 
+    /// Stops only the Raft core, as a panic in it would. Returns whether openraft accepted that.
+    #[cfg(feature = "testing")]
+    pub async fn stop_core(&self) -> bool {
+        self.0.raft.shutdown().await.is_ok()
+    }
+
     /// Transfers leadership if possible, stops the Raft core and the listener, joins the WAL thread
     /// and closes the database. Later calls do nothing.
     pub async fn shutdown(&self) {

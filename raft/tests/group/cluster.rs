@@ -367,3 +367,16 @@ async fn application_panic_is_fatal() {
     assert!(reasons[0].contains("panicked"), "{reasons:?}");
     assert!(put(&hosts[0], "a", "1").await.is_err());
 }
+
+/// Stopping the core stands in for a panic, after which the last metrics still look healthy.
+#[tokio::test]
+async fn unexpected_core_stop_is_fatal() {
+    let mut cluster = TestCluster::new();
+    let host = cluster.start(1).await;
+    assert!(host.member.stop_core().await);
+    let reasons = || host.fatal_errors.lock().unwrap().clone();
+    eventually("the stop is reported", || !reasons().is_empty()).await;
+    assert_eq!(reasons(), ["the Raft core stopped unexpectedly"]);
+    assert!(!host.member.view().running);
+    host.member.shutdown().await;
+}
