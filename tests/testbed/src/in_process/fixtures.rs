@@ -36,8 +36,9 @@ use futures_util::stream::{self, StreamExt as _};
 use super::rig::{CLUSTER, ME, Rig};
 
 pub const PLAN: PlanId = PlanId(1);
-/// The number of concurrent proposals when a test needs thousands of entries.
-const CONCURRENT_PROPOSALS: usize = 4_096;
+/// Enough to share disk syncs. A proposal's timeout includes its wait for the earlier ones, which is
+/// long while a table is nearly full and the machine is busy.
+const CONCURRENT_PROPOSALS: usize = 64;
 
 pub fn node_name(number: u64) -> NodeName {
     format!("node-{number}").parse().unwrap()
