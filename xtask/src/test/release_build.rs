@@ -7,15 +7,15 @@ use crate::shell::{Failure, run};
 
 /// Lints the product and builds its API documentation.
 ///
-/// It has its own target directory, because `cargo clippy` would invalidate the tests' build. CI runs
-/// in a fresh clone, so it keeps that directory in the user's cache.
+/// It has its own target directory, because it shares little with the tests' build. CI runs in a
+/// fresh clone, so it keeps that directory in the user's cache.
 pub fn check(build_env: &BuildEnv) -> Result<(), Failure> {
     let target = match is_ci() {
         true => cache_home()?.join("aegis-updates/release-check"),
         false => build_env.target_directory().join("release-check"),
     };
     let cargo = || {
-        let mut command = build_env.quick_cargo();
+        let mut command = build_env.test_cargo();
         command.env("CARGO_TARGET_DIR", &target);
         command
     };
@@ -23,7 +23,8 @@ pub fn check(build_env: &BuildEnv) -> Result<(), Failure> {
         // Cargo compares modification times, which say nothing about another clone's files.
         run(cargo().args(["clean", "--workspace"]))?;
     }
-    run(cargo().args(["clippy", "--lib", "--bins", "--", lint_level()]))?;
+    // This runs Clippy. After `cargo clippy`, `cargo doc` would check every crate again.
+    run(cargo().args(["check", "--lib", "--bins"]))?;
     run(cargo()
         .args(["doc", "--no-deps", "--lib"])
         .env("RUSTDOCFLAGS", lint_level()))
