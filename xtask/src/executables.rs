@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::setup::BuildEnv;
+use crate::setup::{BuildEnv, OPTIMIZE_DEPENDENCIES};
 use crate::shell::{Failure, capture_stdout, run};
 
 /// How a test binary is compiled.
@@ -12,6 +12,8 @@ use crate::shell::{Failure, capture_stdout, run};
 pub enum Build {
     /// The `dev` profile, which reuses the artifacts of normal builds and tests.
     Dev,
+    /// The `dev` profile with optimized dependencies, for benchmarks that run inside the test.
+    Benchmark,
     /// Optimized, with assertions enabled. The extra minutes of compilation pay off in a long run.
     Optimized,
 }
@@ -39,7 +41,7 @@ impl Build {
     /// Returns the extra `--config` arguments for cargo.
     fn settings(self) -> Vec<String> {
         let packages = match self {
-            Self::Dev => &[][..],
+            Self::Dev | Self::Benchmark => &[][..],
             Self::Optimized => &CHECKED_PACKAGES,
         };
         let arguments = packages.iter().flat_map(|package| {
@@ -58,9 +60,12 @@ pub fn build_tests(build_env: &BuildEnv) -> Result<(), Failure> {
 /// Builds the test binary `name` and the programs that it starts, and returns its path.
 pub fn build_test(build_env: &BuildEnv, name: &str, mode: Build) -> Result<PathBuf, Failure> {
     let mut build = match mode {
-        Build::Dev => build_env.test_cargo(),
+        Build::Dev | Build::Benchmark => build_env.test_cargo(),
         Build::Optimized => build_env.cargo(),
     };
+    if mode == Build::Benchmark {
+        build.envs(OPTIMIZE_DEPENDENCIES);
+    }
     build
         .args(["build", "--examples", "--test", name])
         .args(["--message-format", "json-render-diagnostics"])
@@ -109,6 +114,7 @@ pub fn build_replay(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
         .args(["--message-format", "json-render-diagnostics"])
         .arg("--target-dir")
         .arg(build_env.target_directory().join(REPLAY_DIR))
+        .envs(OPTIMIZE_DEPENDENCIES)
         .env("RUSTFLAGS", "--cfg tokio_unstable");
     for package in CHECKED_PACKAGES {
         let level = format!("profile.dev.package.{package}.opt-level=1");

@@ -5,6 +5,7 @@
 //! exclusions with reasons. CI does not run this, because every mutant needs a compilation.
 
 use crate::cargo_metadata::Metadata;
+use crate::setup::OPTIMIZE_DEPENDENCIES;
 use crate::shell::{Failure, cargo, error_at, run, succeeds};
 use crate::simulate;
 
@@ -49,6 +50,7 @@ pub fn execute(files: &[String]) -> Result<(), Failure> {
         // The first `--` passes the rest to `cargo test`, and the second to the test binary.
         .args(["--", "--"])
         .args(SLOW_TESTS.map(|test| ["--skip", test]).concat())
+        .envs(OPTIMIZE_DEPENDENCIES)
         .env("SEEDS", SEEDS)
         .env("FAILURES", "1")
         // A separate, persistent target directory, so that other tests never pick up a mutated

@@ -12,6 +12,9 @@ use crate::cargo_metadata::Metadata;
 use crate::shell::{Failure, cargo, log};
 use crate::{packages, pm2, python};
 
+/// The environment of a `dev` build that optimizes every dependency, which pays off in a long run.
+pub const OPTIMIZE_DEPENDENCIES: [(&str, &str); 1] = [("CARGO_PROFILE_DEV_OPT_LEVEL", "1")];
+
 /// A prepared build environment, which creates cargo commands.
 pub struct BuildEnv {
     pub rocksdb: Library,

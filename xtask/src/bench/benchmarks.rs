@@ -28,9 +28,9 @@ impl Benchmarks {
                 (real_aegis::ENV_VAR, real_aegis::ensure_servers(build_env)?),
                 (old_etcd::ENV_VAR, old_etcd),
             ],
-            e2e_tests: build_test(build_env, "e2e", Build::Dev)?,
-            cluster_tests: build_test(build_env, "cluster", Build::Dev)?,
-            api_tests: build_test(build_env, "api", Build::Dev)?,
+            e2e_tests: build_test(build_env, "e2e", Build::Benchmark)?,
+            cluster_tests: build_test(build_env, "cluster", Build::Benchmark)?,
+            api_tests: build_test(build_env, "api", Build::Benchmark)?,
         })
     }
 

@@ -9,7 +9,7 @@ use super::list::{REPLAY, SeededBug, TestRun};
 use super::tree::ENV_VAR;
 use super::verdict::Outcome;
 use crate::executables::{build_replay, parse_executable};
-use crate::setup::BuildEnv;
+use crate::setup::{BuildEnv, OPTIMIZE_DEPENDENCIES};
 use crate::shell::{Failure, capture_stdout, error_at, log};
 
 pub struct Runner {
@@ -34,6 +34,7 @@ impl Runner {
             .args(["build", "--workspace"])
             .args(["--message-format", "json-render-diagnostics"])
             .args(crate::simulate::OPTIMIZE)
+            .envs(OPTIMIZE_DEPENDENCIES)
             .args(names.iter().map(|name| format!("--test={name}")));
         if names.iter().any(|name| *name != "simulation") {
             build.args(["--bin=aegis-updates", "--example=reference-node"]);
