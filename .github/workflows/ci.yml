@@ -35,15 +35,22 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - uses: actions/cache@v4
+      - id: cache
+        uses: actions/cache/restore@v4
         with:
-          path: |
+          path: &cached |
             ~/.cache/aegis-updates
             /usr/local/cargo/bin/cargo-nextest
             /usr/local/cargo/registry
-          key: ci-${{ hashFiles('Cargo.toml', 'Cargo.lock', '.github/workflows/ci.yml') }}
+          key: ci-${{ hashFiles('Cargo.*', '.ci/run', '.github/workflows/ci.yml', 'xtask/**', 'raft/rocksdb-build/**') }}
           restore-keys: ci-
       - run: .ci/run
+      - name: Keep the builds, even if a test failed
+        if: ${{ !cancelled() && steps.cache.outputs.cache-hit != 'true' }}
+        uses: actions/cache/save@v4
+        with:
+          path: *cached
+          key: ${{ steps.cache.outputs.cache-primary-key }}
       - name: Keep the test times
         if: ${{ !cancelled() }}
         uses: actions/upload-artifact@v4
