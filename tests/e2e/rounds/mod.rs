@@ -17,6 +17,7 @@ pub mod faults;
 pub mod habits;
 pub mod harness;
 pub mod host_faults;
+mod hosts;
 mod links;
 mod membership;
 mod operator;

@@ -125,6 +125,15 @@ pub const SUITES: &[Suite] = &[
         )
     },
     Suite {
+        build_kind: BuildKind::WithLab,
+        ..suite(
+            "host-rounds",
+            "e2e",
+            "rounds::hosts::random_rounds_do_no_harm",
+            &[],
+        )
+    },
+    Suite {
         build_kind: BuildKind::WithDatabases,
         ..suite(
             "quorum-rounds",

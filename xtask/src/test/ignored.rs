@@ -25,6 +25,7 @@ const MEASUREMENTS_AND_TOOLS: &[(&str, &str)] = &[
     ("crash", "syscalls::child_body"),
     ("e2e", "rounds::data::isolated_round"),
     ("e2e", "rounds::habits::isolated_round"),
+    ("e2e", "rounds::hosts::isolated_round"),
     ("e2e", "rounds::quorum::isolated_round"),
     ("e2e", "rounds::under_load::isolated_round"),
     ("group", "crash::child"),

@@ -56,6 +56,7 @@ pub const PARTS: &[Part] = &[
     part("chaos", Alone, &["xtask suites --rounds 200 cluster-chaos"]),
     part("setups", Lab, &["xtask lab setups"]),
     part("habits", Lab, &["xtask suites habit-rounds"]),
+    part("hosts", Lab, &["xtask suites host-rounds"]),
     part("package-upgrade", Lab, &["xtask lab upgrade"]),
     part(
         "systemd",
