@@ -12,6 +12,7 @@ const BENCHMARKS: &str = "  failover [--frozen] [--count N]
   calm [--minutes N] [--busy THREADS]
   away [--count N]
   away-large [--count N]
+  away-pm2 [--count N]
   direct
   conversion
   idle [--seconds N]
@@ -40,6 +41,8 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         "away" => &[("e2e", "real_aegis::rotation_time::small")],
         // The same with 300 MB of data.
         "away-large" => &[("e2e", "real_aegis::rotation_time::large")],
+        // The same with little data, under PM2.
+        "away-pm2" => &[("e2e", "real_aegis::rotation_time::small_under_pm2")],
         // Failed requests and the longest wait without a load balancer.
         "direct" => &[("e2e", "real_aegis::rotation_time::direct::clients")],
         // Time and memory of a rollback that converts documents.

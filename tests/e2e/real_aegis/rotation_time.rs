@@ -5,6 +5,7 @@
 mod conversion;
 pub(super) mod data;
 mod direct;
+mod pm2;
 mod profile;
 mod script;
 
@@ -20,6 +21,7 @@ use aegis_updates_testbed::variables::env_number;
 use futures_util::future::{join, join_all};
 use tokio::time::{Instant, sleep, timeout};
 
+use self::pm2::Pm2;
 use self::profile::{record_effects, record_steps};
 use super::traffic::{Client, Model, Traffic};
 use super::{NEW, OLD, assert_nothing_missing, prebuilt_server, seed};
@@ -38,6 +40,13 @@ enum Size {
     Small,
     /// The first node has 300 MB, and only that node is updated.
     Large,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Manager {
+    /// The built-in supervisor, or the script itself.
+    Own,
+    Pm2,
 }
 
 impl Size {
@@ -61,27 +70,37 @@ impl Size {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark: cargo xtask measure away"]
 async fn small() {
-    measure(Size::Small, env_number("N").unwrap_or(2)).await;
+    measure(Size::Small, Manager::Own, env_number("N").unwrap_or(2)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark: cargo xtask measure away-large"]
 async fn large() {
-    measure(Size::Large, env_number("N").unwrap_or(1)).await;
+    measure(Size::Large, Manager::Own, env_number("N").unwrap_or(1)).await;
 }
 
-async fn measure(size: Size, rounds: u64) {
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a benchmark: cargo xtask measure away-pm2"]
+async fn small_under_pm2() {
+    measure(Size::Small, Manager::Pm2, env_number("N").unwrap_or(2)).await;
+}
+
+async fn measure(size: Size, manager: Manager, rounds: u64) {
     let [old, new] = [OLD, NEW].map(prebuilt_server);
     let mut samples = Samples::new();
     for _ in 0..rounds {
-        roll_and_roll_back(size, &old, &new, &mut samples).await;
-        script::run(size, &old, &new, &mut samples).await;
+        roll_and_roll_back(size, manager, &old, &new, &mut samples).await;
+        script::run(size, manager, &old, &new, &mut samples).await;
     }
-    print_medians(&format!("away {size:?}"), &samples);
+    let benchmark = match manager {
+        Manager::Own => format!("away {size:?}"),
+        Manager::Pm2 => format!("away-pm2 {size:?}"),
+    };
+    print_medians(&benchmark, &samples);
     for name in ["roll", "rollback"] {
         let [ours, script] =
             [name, &format!("{name}_copying")].map(|it| median(samples[it].clone()) as f64);
-        println!("measure away {size:?}: {name}_ratio={:.2}", ours / script);
+        println!("measure {benchmark}: {name}_ratio={:.2}", ours / script);
     }
 }
 
@@ -144,11 +163,21 @@ async fn time_update(
 }
 
 /// Uses the default settings. Only the soak period, which is spent in rotation, is omitted.
-async fn roll_and_roll_back(size: Size, old: &Release, new: &Release, samples: &mut Samples) {
-    let cluster = Cluster::form_with_release(stage::tools(Timings::DEMO), old)
+async fn roll_and_roll_back(
+    size: Size,
+    manager: Manager,
+    old: &Release,
+    new: &Release,
+    samples: &mut Samples,
+) {
+    let mut cluster = Cluster::form_with_release(stage::tools(Timings::DEMO), old)
         .await
         .unwrap();
     stage::observe(&cluster).await;
+    let _pm2 = match manager {
+        Manager::Own => None,
+        Manager::Pm2 => Some(Pm2::take_over(&mut cluster).await),
+    };
     let (release, url) = cluster.publish_existing(new).await.unwrap();
     let mut roll: Vec<&str> = vec!["--yes", "roll", NEW, "--soak", "0s"];
     roll.extend(["--url", url.as_str(), "--sha256", release.sha256.as_str()]);

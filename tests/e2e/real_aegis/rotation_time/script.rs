@@ -3,21 +3,24 @@
 //!
 //! For each node, the `bare` script drains it, waits for its requests, stops it, starts it, waits for
 //! one healthy response and undrains it. The `copying` script also waits for outgoing replication
-//! before the stop, and copies the data after it.
+//! before the stop, and copies the data after it. Under PM2, both use `pm2 stop` and `pm2 start`.
 
+use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use aegis_updates_host::process::proc;
 use aegis_updates_testbed::ports::Port;
 use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::stage;
-use futures_util::future::join_all;
 use rustix::process::Signal;
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
-use super::{POLL_INTERVAL, Samples, Size, client, data, time_update};
+use super::pm2::Pm2;
+use super::{Manager, POLL_INTERVAL, Samples, Size, client, data, time_update};
 use crate::balancers::haproxy::ShippedHaproxy;
 use crate::real_aegis::traffic::Traffic;
 use crate::real_aegis::{NEW, OLD, seed};
@@ -25,13 +28,7 @@ use crate::real_aegis::{NEW, OLD, seed};
 /// How long Aegis retries an outgoing replicated write.
 const REPLICATION_WAIT: Duration = Duration::from_millis(600);
 
-/// Starts the node on `ports[index]`, and waits for one healthy response.
-pub(super) async fn start_node(
-    directory: &Path,
-    ports: &[Port],
-    index: usize,
-    release: &Release,
-) -> Child {
+fn node_arguments(ports: &[Port], index: usize) -> Vec<String> {
     let address = ports[index].address();
     let peers: Vec<_> = ports
         .iter()
@@ -43,28 +40,88 @@ pub(super) async fn start_node(
         ports[index].number,
         peers.join(",")
     );
+    arguments.split(' ').map(str::to_owned).collect()
+}
+
+/// Starts the node on `ports[index]`, and waits for one healthy response.
+pub(super) async fn start_node(
+    directory: &Path,
+    ports: &[Port],
+    index: usize,
+    release: &Release,
+) -> Child {
     let mut command = Command::new(&release.path);
     command
-        .args(arguments.split(' '))
+        .args(node_arguments(ports, index))
         .current_dir(directory)
         .stdout(Stdio::null())
         .stderr(Stdio::null());
     let process = command.kill_on_drop(true).spawn().unwrap();
-    data::wait_until_healthy(&address).await;
+    data::wait_until_healthy(&ports[index].address()).await;
     process
 }
 
+/// The databases that a script restarts.
+struct Databases<'a> {
+    directory: &'a Path,
+    ports: &'a [Port],
+    pm2: Option<Pm2>,
+    /// The running processes by index, unless PM2 manages them.
+    children: [Option<Child>; 3],
+}
+
+impl Databases<'_> {
+    async fn start(&mut self, index: usize, release: &Release) {
+        let Some(pm2) = &self.pm2 else {
+            self.children[index] =
+                Some(start_node(self.directory, self.ports, index, release).await);
+            return;
+        };
+        let name = format!("n{index}");
+        let link = self.directory.join(format!("{name}-server"));
+        let is_declared = fs::remove_file(&link).is_ok();
+        symlink(&release.path, &link).unwrap();
+        if is_declared {
+            pm2.run(&["start", &name]).await;
+        } else {
+            pm2.add(&name, &link, &node_arguments(self.ports, index))
+                .await;
+        }
+        data::wait_until_healthy(&self.ports[index].address()).await;
+    }
+
+    async fn stop(&mut self, index: usize) {
+        if let Some(pm2) = &self.pm2 {
+            pm2.run(&["stop", &format!("n{index}")]).await;
+        } else if let Some(mut child) = self.children[index].take() {
+            stage::signal(child.id().unwrap(), Signal::TERM);
+            child.wait().await.unwrap();
+        }
+    }
+}
+
 /// Times a roll and a rollback with each script.
-pub(super) async fn run(size: Size, old: &Release, new: &Release, samples: &mut Samples) {
+pub(super) async fn run(
+    size: Size,
+    manager: Manager,
+    old: &Release,
+    new: &Release,
+    samples: &mut Samples,
+) {
     let directory = tempfile::tempdir().unwrap();
     if size == Size::Large {
         data::write_large(&directory.path().join("n0"));
     }
     let ports = [(); 3].map(|()| Port::lease().unwrap());
-    let start = async |index: usize, release: &Release| {
-        start_node(directory.path(), &ports, index, release).await
+    let mut databases = Databases {
+        directory: directory.path(),
+        ports: &ports,
+        pm2: (manager == Manager::Pm2).then(|| Pm2::new(directory.path())),
+        children: Default::default(),
     };
-    let mut processes = join_all([0, 1, 2].map(|index| start(index, old))).await;
+    for index in 0..ports.len() {
+        databases.start(index, old).await;
+    }
     let servers = ports
         .iter()
         .map(|port| format!("{} no-agent-check", port.address()));
@@ -81,10 +138,10 @@ pub(super) async fn run(size: Size, old: &Release, new: &Release, samples: &mut 
         ("roll_copying", true, NEW, new),
         ("rollback_copying", true, OLD, old),
     ] {
-        data::wait_until_idle(processes[0].id().unwrap()).await;
+        data::wait_until_idle(proc::listening(ports[0].number).unwrap().pid.unwrap()).await;
         let copy_dir = tempfile::tempdir().unwrap();
         let script = async {
-            for (index, process) in processes.iter_mut().take(updated.len()).enumerate() {
+            for index in 0..updated.len() {
                 let server = format!("n{}", index + 1);
                 balancer
                     .command(&format!("set server databases/{server} state drain"))
@@ -96,8 +153,7 @@ pub(super) async fn run(size: Size, old: &Release, new: &Release, samples: &mut 
                 if copies {
                     sleep(REPLICATION_WAIT).await;
                 }
-                stage::signal(process.id().unwrap(), Signal::TERM);
-                process.wait().await.unwrap();
+                databases.stop(index).await;
                 if copies {
                     let mut copy = Command::new("cp");
                     copy.arg("-a")
@@ -105,7 +161,7 @@ pub(super) async fn run(size: Size, old: &Release, new: &Release, samples: &mut 
                         .arg(copy_dir.path());
                     assert!(copy.status().await.unwrap().success());
                 }
-                *process = start(index, release).await;
+                databases.start(index, release).await;
                 balancer
                     .command(&format!("set server databases/{server} state ready"))
                     .await
