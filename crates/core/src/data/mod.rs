@@ -12,6 +12,7 @@
 //! | `task`, `situation`, `facts`, `questions`, `evidence`, `unsaved`, `conversion`, `decision` | The decision before a start |
 //! | `other_files` | The files that no model explains |
 //! | `carry` | What only the running process holds |
+//! | `fence` | Who reaches the database during a restart |
 //! | `replication` | Whether the node has missed writes that its peers replicated |
 //! | `verification` | The verdict after a start |
 //! | `copy`, `expiry` | Copies of the data directory, and when they are deleted |
@@ -25,6 +26,7 @@ pub mod decision;
 mod evidence;
 pub mod expiry;
 pub mod facts;
+pub mod fence;
 pub mod fingerprint;
 pub mod host;
 pub mod other_files;

@@ -22,6 +22,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use aegis_updates_core::data::fence::Order;
 use aegis_updates_core::data::host::Fence;
 use aegis_updates_core::data::replication::Report;
 use aegis_updates_core::data::unknown::Unknown;
@@ -113,8 +114,12 @@ impl Control {
         self.directory.join("release").exists()
     }
 
-    pub(super) fn is_wanted(&self) -> bool {
-        self.directory.join("standby").exists()
+    pub(super) fn order(&self) -> Order {
+        match self.is_released() {
+            false => Order::Hold,
+            true if self.directory.join("standby").exists() => Order::Stay,
+            true => Order::Leave,
+        }
     }
 
     pub(super) fn set(&self, flag: Flag, is_set: bool) -> Result<(), Error> {

@@ -6,6 +6,7 @@
 use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
+use aegis_updates_core::data::fence::Order;
 use aegis_updates_core::data::replication::PAUSE_MAX_MS;
 use tokio::time::sleep;
 
@@ -36,9 +37,12 @@ impl Lease {
         self.control.is_released() || self.advance(0)
     }
 
-    /// Whether a live daemon wants the listener to stay after the replay. If not, it is dismissed.
-    pub fn is_wanted(&self) -> bool {
-        self.control.is_wanted() && !self.advance(0)
+    pub fn order(&self) -> Order {
+        if self.advance(0) {
+            Order::Leave
+        } else {
+            self.control.order()
+        }
     }
 
     /// Counts the time until the future is dropped.

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use aegis_updates_core::data::fence::{Facts, Mode, Order, next_mode};
 use axum::body::{Body, Bytes, to_bytes};
 use axum::http::{Method, Request, Response, StatusCode, header};
 use axum::response::IntoResponse;
@@ -18,7 +19,6 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 
-use super::rules::Mode;
 use super::upstream::{Delivery, NoResponse, QUERY_PATH, REPLICATED_HEADER, own_socket};
 use super::waiting::{self, Connection};
 use super::{CLIENT_WAIT, Listener, POLL_INTERVAL, Settings};
@@ -127,12 +127,17 @@ async fn respond(
 /// Returns true once the statement is on disk and no later write can overtake it.
 async fn store(listener: Arc<Listener>, statement: Bytes) -> bool {
     let mut state = listener.state.lock().await;
-    if state.rules.mode() == Mode::Off {
-        return false;
-    }
-    if state.divert(Mode::Diverting).await.is_err() {
-        listener.control.note_refusal();
-        return false;
+    if state.rules.mode() == Mode::Standby {
+        let facts = Facts {
+            has_writes: true,
+            ..Facts::default()
+        };
+        // A new hold is left to the main loop.
+        let mode = next_mode(Mode::Standby, &Order::Stay, facts);
+        if state.enter(mode, &listener.lease).await.is_err() {
+            listener.control.note_refusal();
+            return false;
+        }
     }
     state
         .queue

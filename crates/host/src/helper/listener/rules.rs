@@ -16,6 +16,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Stdio;
 use std::time::Duration;
 
+use aegis_updates_core::data::fence::Mode;
 use aegis_updates_core::data::unknown::Unknown;
 use anyhow::{Context, Result};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
@@ -29,20 +30,6 @@ use crate::helper::tools::{run_ip, run_tool, tool_command};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 const SYN: &str = "tcp flags & (syn | ack) == syn";
-
-/// Who reaches the database. Each mode is stricter than the one before it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Mode {
-    Off,
-    /// Peers reach the listener only while the database's port is closed.
-    Standby,
-    /// Peers always reach the listener.
-    Diverting,
-    /// Clients cannot open a connection either.
-    Closing,
-    /// No packet of a client reaches the database.
-    Fenced,
-}
 
 /// An installed table. Dropping it removes the table.
 pub struct Rules {
@@ -124,7 +111,7 @@ impl Rules {
     /// Replaces the rules atomically, and returns once the new ones are in effect. Setting the same
     /// mode again ends a wait that has lasted `CLIENT_WAIT`.
     pub async fn set(&mut self, mode: Mode) -> Result<()> {
-        let waiting_since = if mode < Mode::Closing {
+        let waiting_since = if !mode.shuts_clients_out() {
             None
         } else if mode == self.mode {
             self.waiting_since.filter(|at| at.elapsed() < CLIENT_WAIT)

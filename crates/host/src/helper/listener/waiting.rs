@@ -7,6 +7,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use aegis_updates_core::data::fence::Mode;
 use axum::body::{Body, Bytes, HttpBody};
 use futures_util::StreamExt;
 use rustix::process::{Resource, getrlimit, setrlimit};
@@ -14,7 +15,6 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::rules::Mode;
 use super::{CLIENT_WAIT, Listener};
 use crate::process::tcp;
 
@@ -65,7 +65,7 @@ async fn may_wait(listener: &Listener, deadline: Instant) -> bool {
 async fn try_admit(listener: &Listener) -> Option<TaskTrackerToken> {
     let token = {
         let state = listener.state.lock().await;
-        (state.rules.mode() < Mode::Closing).then(|| listener.forwarded_writes.token())?
+        (!state.rules.mode().shuts_clients_out()).then(|| listener.forwarded_writes.token())?
     };
     // After a crash, no client is shut out but the port is closed.
     listener.upstream.is_listening().await.then_some(token)

@@ -14,6 +14,8 @@ use axum::routing::{get, post};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::task::block_in_place;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::upstream::{QUERY_PATH, REPLICATED_HEADER};

@@ -1,0 +1,91 @@
+//! Delivers the stored writes in order.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use tokio::task::block_in_place;
+use tokio::time::Instant;
+
+use super::Listener;
+use super::upstream::Delivery;
+
+/// If the queue is no shorter after this much replay, new writes are let past it.
+const CATCH_UP_INTERVAL: Duration = Duration::from_secs(30);
+
+/// When a replay last sampled the queue's length, and that length.
+struct Progress(Option<(Instant, usize)>);
+
+impl Progress {
+    /// Takes a sample once per `CATCH_UP_INTERVAL`, and returns true if the queue has not shrunk.
+    ///
+    /// Aegis rewrites its SQL file for each statement, so with large tables the peers can add
+    /// statements faster than one connection delivers them. The replay would then never end.
+    fn detect_stall(&mut self, now: Instant, length: usize) -> bool {
+        if self.0.is_some_and(|(at, _)| now - at < CATCH_UP_INTERVAL) {
+            return false;
+        }
+        let previous = self.0.replace((now, length));
+        previous.is_some_and(|(_, previous_length)| length >= previous_length)
+    }
+}
+
+impl Listener {
+    /// Without peers, the database may use TLS, and there is nothing to deliver.
+    pub(super) async fn is_database_up(&self) -> bool {
+        match self.settings.peers.is_empty() {
+            true => self.upstream.is_listening().await,
+            false => self.upstream.is_healthy().await,
+        }
+    }
+
+    /// Delivers writes until none is left or the listener is held. Returns false if the database fails.
+    pub(super) async fn replay(&self) -> Result<bool> {
+        // Only an unbroken replay can stall. A 429 or 503 ends this one, and is no reason to give up the
+        // order of the writes: `Upstream::replay_source` handles a rate limit.
+        let mut progress = Progress(None);
+        loop {
+            let mut guard = self.state.lock().await;
+            let state = &mut *guard;
+            let Some(queue) = state.queue.as_mut().filter(|_| self.lease.is_released()) else {
+                return Ok(true);
+            };
+            if progress.detect_stall(Instant::now(), queue.length()) {
+                state.is_overtaking = true;
+                block_in_place(|| queue.note_reordering())?;
+            }
+            let Some(statement) = block_in_place(|| queue.begin_delivery())? else {
+                return Ok(true);
+            };
+            // Peers can store further writes during the delivery.
+            drop(guard);
+            let delivery = self.upstream.deliver(statement).await;
+            if let Some(queue) = self.state.lock().await.queue.as_mut() {
+                block_in_place(|| queue.finish_delivery(delivery))?;
+            }
+            // Only these two show that the database handles statements.
+            if !matches!(delivery, Delivery::Applied | Delivery::Rejected) {
+                return Ok(false);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replay_stalls_if_an_interval_leaves_the_queue_no_shorter() {
+        let (start, mut progress) = (Instant::now(), Progress(None));
+        for (case, seconds, length, expected) in [
+            ("first sample", 0, 10, false),
+            ("within the interval", 29, 50, false),
+            ("shorter", 30, 9, false),
+            ("unchanged", 60, 9, true),
+            ("longer", 90, 12, true),
+        ] {
+            let now = start + Duration::from_secs(seconds);
+            assert_eq!(progress.detect_stall(now, length), expected, "{case}");
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Puts a mode into effect: the rules, the queue, and the flags that the daemon reads.
+
+use aegis_updates_core::data::fence::Mode;
+use anyhow::Result;
+use tokio::task::block_in_place;
+
+use super::STORE_BYTES_MAX;
+use super::control::{Control, Flag};
+use super::lease::Lease;
+use super::queue::Queue;
+use super::rules::Rules;
+
+/// Where writes go. One lock covers it, so no write is stored while the mode changes.
+pub struct State {
+    pub control: Control,
+    pub rules: Rules,
+    /// `None` while writes go straight to the database.
+    pub queue: Option<Queue>,
+    /// New replicated writes go straight to the database, although the queue is not empty.
+    pub is_overtaking: bool,
+}
+
+impl State {
+    pub fn has_writes(&self) -> bool {
+        self.queue.as_ref().is_some_and(|it| it.length() > 0)
+    }
+
+    /// Enters a mode that `next_mode` has chosen, unless a new hold has outdated that choice.
+    pub async fn enter(&mut self, mode: Mode, lease: &Lease) -> Result<()> {
+        match mode {
+            Mode::Off => {
+                block_in_place(|| self.queue.take().map_or(Ok(()), Queue::abandon))?;
+                self.rules.set(mode).await
+            }
+            Mode::Standby => {
+                let is_diverting = self.rules.mode() != Mode::Standby;
+                if is_diverting && !end_diversion(&self.control, lease)? {
+                    return Ok(());
+                }
+                self.rules.set(mode).await?;
+                (self.queue, self.is_overtaking) = (None, false);
+                Ok(self.control.set(Flag::OPEN, true)?)
+            }
+            Mode::Diverting | Mode::Closing | Mode::Fenced => {
+                self.control.set(Flag::OPEN, false)?;
+                if self.queue.is_none() {
+                    let open = || Queue::open(self.control.clone(), STORE_BYTES_MAX);
+                    self.queue = Some(block_in_place(open)?);
+                }
+                self.rules.set(mode).await?;
+                Ok(self.control.set(Flag::ACTIVE, true)?)
+            }
+        }
+    }
+}
+
+/// Clears `Flag::ACTIVE` and returns true, unless the daemon holds the listener again.
+///
+/// No lock covers both processes. This side clears `ACTIVE` and then reads the release, while the daemon
+/// withdraws the release and then waits for `ACTIVE`. At least one therefore sees the other's change,
+/// and the daemon never relies on a diversion that is about to end.
+fn end_diversion(control: &Control, lease: &Lease) -> Result<bool> {
+    control.set(Flag::ACTIVE, false)?;
+    let is_released = lease.is_released();
+    control.set(Flag::ACTIVE, !is_released)?;
+    Ok(is_released)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listener_that_is_held_again_stays_active() {
+        let directory = tempfile::tempdir().unwrap();
+        let control = Control::new(directory.path());
+        let lease = Lease::new(control.clone());
+        control.hold().unwrap();
+        control.set(Flag::ACTIVE, true).unwrap();
+        assert!(!end_diversion(&control, &lease).unwrap());
+        assert!(!control.is_finished());
+        control.release().unwrap();
+        assert!(end_diversion(&control, &lease).unwrap());
+        assert!(control.is_finished());
+    }
+}
