@@ -306,6 +306,7 @@ impl RealHost {
                 stays_down: false,
             },
             Start(version) => Effect::Start {
+                steps_aside: false,
                 digest: self.digest(version),
                 launch_config: LaunchConfig::Configured { plan: PlanId(1) },
                 copy: None,

@@ -4,7 +4,7 @@
 # A node is named n1 or n2, and is the first argument of a function unless a comment says otherwise.
 STATE=/opt/host
 SELF=$STATE/generated_host.sh
-ECOSYSTEM=/home/aegis/ecosystem.config.js
+ECOSYSTEM=~aegis/ecosystem.config.js
 PASSWORD=Generated-h0st-password
 ADMIN=(AEGIS_ADMIN_USERNAME=admin "AEGIS_ADMIN_PASSWORD=$PASSWORD")
 # shellcheck source=/dev/null

@@ -60,6 +60,7 @@ fn simulate_with(seed: u64, keep_trace: bool, adjust: fn(&mut WorldConfig, &mut 
     if let Err(why) = check_quarantine(&world) {
         world.oracle.record_violation("R14", why);
     }
+    crate::fence_recovery::check_fences(&mut world);
     if !world.oracle.has_violation()
         && let Err(why) = follow_suggestions(&mut world, None)
     {

@@ -24,6 +24,7 @@ mod data_procedure;
 mod data_recovery;
 mod explorer;
 mod fabricated;
+mod fence_recovery;
 mod operator_recovery;
 mod primary_recovery;
 mod quorum_recovery;
@@ -146,6 +147,11 @@ fn recovery_with_settings() {
     run_seeds(settings_recovery::simulate, " --settings");
 }
 
+#[test]
+fn recovery_with_fence() {
+    run_seeds(fence_recovery::simulate, " --fence");
+}
+
 /// Runs the seeds that catch the seeded bugs, except those in the default range.
 #[test]
 fn known_seeds() {
@@ -158,6 +164,7 @@ fn known_seeds() {
             "recovery_with_quorum" => (quorum_recovery::simulate, " --quorum"),
             "recovery_with_primary" => (primary_recovery::simulate, " --primary"),
             "recovery_with_settings" => (settings_recovery::simulate, " --settings"),
+            "recovery_with_fence" => (fence_recovery::simulate, " --fence"),
             _ => panic!("known_seeds.json names the unknown test {test}"),
         };
         for &seed in BTreeSet::from_iter(bugs.into_values()).range(SEEDS_DEFAULT + 1..) {

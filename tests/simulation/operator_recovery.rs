@@ -158,7 +158,7 @@ fn with_advised_consent(world: &World, command: &str) -> Option<String> {
 }
 
 /// Waits for a leader and returns what `explain` reports on it.
-fn explain_on_leader(world: &mut World) -> Result<Vec<Wait>, String> {
+pub fn explain_on_leader(world: &mut World) -> Result<Vec<Wait>, String> {
     let leads = |world: &World| {
         let leader = world.log.leader.filter(|leader| world.is_awake(*leader));
         leader.is_some_and(|leader| world.view(leader).is_leader)

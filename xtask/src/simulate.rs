@@ -1,7 +1,8 @@
-//! `cargo xtask simulate [--data | --quorum | --primary | --settings] [--seeds N] [--from N] [--trace LINES] [--failures N]`: runs the
+//! `cargo xtask simulate [--data | --quorum | --primary | --settings | --fence] [--seeds N] [--from N] [--trace LINES] [--failures N]`: runs the
 //! deterministic cluster simulation for a range of random seeds. With `--data`, the databases hold
 //! records and the releases may harm them. With `--quorum`, they have a quorum of their own.
 //! With `--primary`, they are a primary and its replicas. With `--settings`, their settings are edited.
+//! With `--fence`, the firewall rules get in the way of a restart.
 //! A failing seed prints the command that reproduces it.
 
 use std::process::Command;
@@ -20,7 +21,7 @@ pub const OPTIMIZE: [&str; 2] = [
 /// seed.
 const SEEDS: &str = "1000";
 
-const KINDS: [&str; 4] = ["--data", "--quorum", "--primary", "--settings"];
+const KINDS: [&str; 5] = ["--data", "--quorum", "--primary", "--settings", "--fence"];
 
 /// Each flag, with the environment variable that passes it to the test binary.
 const FLAGS: [(&str, &str); 4] = [
@@ -38,6 +39,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         [kind] if kind == "--data" => "recovery_with_data",
         [kind] if kind == "--primary" => "recovery_with_primary",
         [kind] if kind == "--settings" => "recovery_with_settings",
+        [kind] if kind == "--fence" => "recovery_with_fence",
         [_] => "recovery_with_quorum",
         _ => return Err(Failure(format!("use only one of {}", KINDS.join(", ")))),
     };

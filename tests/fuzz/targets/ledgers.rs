@@ -108,6 +108,7 @@ fn inputs(ledger: &Ledger, uptime_ms: u64) -> Vec<Input> {
         others_unverified: false,
         drain_over: false,
         cannot_record_loss: false,
+        can_report_own_fault: true,
         statements: Default::default(),
         spread: Default::default(),
     };

@@ -104,6 +104,7 @@ const SIMULATION: &[Detector] = &[simulation("seeds")];
 const WITH_DATA: &[Detector] = &[simulation("recovery_with_data")];
 const WITH_QUORUM: &[Detector] = &[simulation("recovery_with_quorum")];
 const WITH_PRIMARY: &[Detector] = &[simulation("recovery_with_primary")];
+const WITH_FENCE: &[Detector] = &[simulation("recovery_with_fence")];
 const RESTORED_SETTING: &[Detector] = &[single_run(
     "simulation",
     "settings_recovery::failure_behind_the_fence_restores_settings_and_binary",
@@ -355,6 +356,8 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
     caught_by("late-host-quarantines", SLOW_VERIFICATION),
     caught_by("own-failure-quarantines", WITH_DATA),
     caught_by("unobserved-node-drained", UNTRUSTED),
+    caught_by("fence-never-ends", WITH_FENCE),
+    caught_by("fence-unexplained", WITH_FENCE),
     caught_by("settings-never-restored", RESTORED_SETTING),
     caught_by("settings-always-restored", KEPT_SETTING),
     caught_by("setting-quarantines", RESTORED_SETTING),

@@ -4,6 +4,20 @@
 use super::changes::{Patch, patch};
 
 pub const RECOVERY_PATCHES: &[Patch] = &[
+    // R18: the previous binary stays shut off if it cannot be checked.
+    patch(
+        "fence-never-ends",
+        "crates/core/src/data/fence/end.rs",
+        "if !self.unfinished.is_empty() ||",
+        "if PLANTED || !self.unfinished.is_empty() ||",
+    ),
+    // R18: `status` does not show that clients are shut out.
+    patch(
+        "fence-unexplained",
+        "crates/core/src/data/fence/end.rs",
+        "let text = match sample.healthy {",
+        "if PLANTED { return; } let text = match sample.healthy {",
+    ),
     // R1: an automatic rollback proceeds whatever it loses.
     patch(
         "recovery-accepts-loss",

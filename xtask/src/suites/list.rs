@@ -59,6 +59,12 @@ pub const SUITES: &[Suite] = &[
         MANY_SEEDS,
     ),
     suite(
+        "fence-simulation",
+        "simulation",
+        "recovery_with_fence",
+        MANY_SEEDS,
+    ),
+    suite(
         "settings-simulation",
         "simulation",
         "recovery_with_settings",

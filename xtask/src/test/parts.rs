@@ -42,6 +42,7 @@ pub const PARTS: &[Part] = &[
             "xtask simulate --quorum",
             "xtask simulate --primary",
             "xtask simulate --settings",
+            "xtask simulate --fence",
             LONG_SEARCHES,
         ],
     ),

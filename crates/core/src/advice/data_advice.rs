@@ -15,6 +15,7 @@ use super::wait_reasons::{DATA_LOSS_PENDING, DATA_LOST};
 use super::{degraded, paused};
 use crate::base::ids::NodeName;
 use crate::base::text::format_names;
+use crate::data::fence::Cause;
 use crate::data::status::{DataStatus, LossCause, LostData};
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Sample};
@@ -31,6 +32,7 @@ use crate::state_machine::state::State;
 
 /// The code of the wait for a node that is out of rotation because it lacks data.
 const DATA_MISSING: &str = "data_missing";
+const CLIENTS_SHUT_OUT: &str = "clients_shut_out";
 
 /// Puts the waits for missing and lost data before all others. No plan or other wait hides them.
 pub(super) fn add_waits(state: &State, view: &ClusterView, waits: &mut Vec<Wait>) {
@@ -44,6 +46,20 @@ pub(super) fn add_waits(state: &State, view: &ClusterView, waits: &mut Vec<Wait>
     });
     let lost = nodes().filter_map(lost_wait);
     waits.splice(0..0, missing.into_iter().chain(lost));
+    for name in state.nodes.keys() {
+        if let Some(cause) = sample(view, name).and_then(Cause::find_in)
+            && !waits
+                .iter()
+                .any(|it| it.subject.as_deref() == Some(name.as_str()) && it.detail.contains(cause))
+        {
+            // The plan's own wait has the commands.
+            waits.push(Wait::transient(
+                CLIENTS_SHUT_OUT,
+                name,
+                format!("{name}: {cause}"),
+            ));
+        }
+    }
 }
 
 /// Describes the losses that the hosts have not reported yet, so no operator can acknowledge them.

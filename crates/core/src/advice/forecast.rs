@@ -74,7 +74,7 @@ pub enum ClientImpact {
 impl ClientImpact {
     pub const fn description(self) -> &'static str {
         match self {
-            Self::Wait => "new requests wait during the restart, and fail if it takes over 10s",
+            Self::Wait => "new requests wait during the restart, and fail if it takes over 30s",
             Self::Refused => {
                 "new requests fail during the restart, because `database.clients_wait` is off"
             }

@@ -44,6 +44,8 @@ impl Cluster {
     pub const FOURTH: Self = Self(4);
     /// Records which waits of a plan the operator has set.
     pub const FIFTH: Self = Self(5);
+    /// Spares a release the quarantine if the host's own firewall rules made it fail.
+    pub const SIXTH: Self = Self(6);
 }
 
 impl Default for Cluster {
@@ -56,7 +58,7 @@ impl Supported {
     /// The range that this build supports.
     pub const THIS_BUILD: Self = Self {
         oldest: Cluster::FIRST,
-        newest: Cluster::FIFTH,
+        newest: Cluster::SIXTH,
     };
 
     /// The range assumed for a daemon that does not report one.

@@ -21,6 +21,16 @@ use crate::data::task::DataTask;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence(pub String);
 
+impl Fence {
+    /// Precedes the number of packets that the unit's own commands have sent through the fence.
+    pub const ADMITTED: char = '+';
+
+    /// Returns the part that stays the same if only the unit's own commands break the fence.
+    pub fn hold(&self) -> &str {
+        self.0.split(Self::ADMITTED).next().unwrap_or_default()
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Process {
     Running(Digest),
@@ -79,9 +89,15 @@ pub trait DataHost {
     /// Fails if peers replicate to this node and the host could not store their writes.
     async fn check_write_store(&mut self) -> Result<(), Unknown>;
 
+    /// Fails if the daemon is known to be unable to reach the database behind a fence.
+    async fn try_fence(&mut self) -> Result<(), Unknown>;
+
     /// Starts to store replicated writes and, if the host can, to refuse clients. Fails only if
     /// replicated writes would be missed.
     async fn shut_out_clients(&mut self) -> Result<(), Unknown>;
+
+    /// Whether the restart has failed, and no further attempt is in progress.
+    fn has_given_up(&self) -> bool;
 
     /// Returns the current fence, or `None` if clients can reach the database.
     fn fence(&mut self) -> Option<Fence>;

@@ -63,6 +63,9 @@ pub struct TrialRun {
     pub version: Option<String>,
     /// The time from the request to stop the previous binary, if any, until this one was healthy.
     pub restart_ms: u64,
+    /// The binary refused the login that the host uses on the live node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_login: bool,
 }
 
 /// The record counts of one model.

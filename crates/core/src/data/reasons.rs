@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::carry::{Export, SETTINGS};
 use super::copy::CopyId;
+use super::fence::{CLIENT_WAIT, SHORT_WAIT};
 use super::reading::{Amount, Loss};
 use super::status::LostData;
 use super::unknown::Unknown;
@@ -47,6 +48,11 @@ pub enum Hold {
         "the binary reports version {reported}, but the plan expects {expected}. Correct the version or the file"
     )]
     WrongVersion { reported: String, expected: String },
+    /// Only an update is refused for this, so it is never stored.
+    #[error(
+        "in the rehearsal, the new binary refused the daemon's login, so the secrets could not be carried across the restart"
+    )]
+    RefusesLogin,
     #[error("the rehearsal cannot run: {}{}", .0, skip_advice(.0))]
     NotRehearsed(Unknown),
     /// The conversion of a model was interrupted.
@@ -141,6 +147,12 @@ pub enum Finding {
         format_duration((.took_ms / TIMING_STEP_MS + 1).saturating_mul(TIMING_STEP_MS))
     )]
     RollbackRestart { took_ms: u64 },
+    /// The rehearsal's estimate, if it exceeds `SHORT_WAIT`.
+    #[error(
+        "direct clients will wait for {} or more during the restart, and are refused after {CLIENT_WAIT}; check their timeouts",
+        format_duration((.took_ms / TIMING_STEP_MS * TIMING_STEP_MS).max(SHORT_WAIT.0))
+    )]
+    LongWait { took_ms: u64 },
     #[error("found {0} to carry across the restart")]
     WillCarry(Export),
     #[error("carried {0} across the restart")]

@@ -124,6 +124,12 @@ pub struct Restart {
     pub saved: Vec<CopyId>,
     /// Findings that have not been reported yet.
     pub findings: Vec<Finding>,
+    /// `started` is the origin's binary, and the files hold nothing that another one has written.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_back_on_own_files: bool,
+    /// When the started binary's data first could not be checked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unchecked_since_unix_ms: Option<u64>,
 }
 
 /// How far a restart has come. See the module's table.
@@ -163,6 +169,11 @@ pub(crate) fn is_unbroken(then: Option<&Fence>, now: Option<&Fence>) -> bool {
     then.is_some() && then == now
 }
 
+/// Like `is_unbroken`, but also true if the unit's `ExecStop=` has connected, which excuses no loss.
+pub(crate) fn is_same_hold(then: Option<&Fence>, now: Option<&Fence>) -> bool {
+    then.is_some() && then.map(Fence::hold) == now.map(Fence::hold)
+}
+
 impl Origin {
     pub const fn uncounted(binary: Digest) -> Self {
         Self {
@@ -198,6 +209,8 @@ impl Restart {
             accepted: BTreeSet::new(),
             saved: Vec::new(),
             findings: Vec::new(),
+            is_back_on_own_files: false,
+            unchecked_since_unix_ms: None,
         }
     }
 
@@ -219,6 +232,25 @@ impl Restart {
     /// Returns the binary that last ran on the live files.
     pub(super) fn last_binary(&self) -> Digest {
         self.started.unwrap_or(self.origin.binary)
+    }
+
+    /// Whether `binary` is the last verified one, and the live files are as it has left them.
+    pub fn has_own_files(&self, binary: Digest) -> bool {
+        let is_back = |started| started == binary && self.is_back_on_own_files;
+        binary == self.origin.binary
+            && self.started.is_none_or(is_back)
+            && self.unfinished.is_empty()
+            && !self.is_backup_abandoned()
+    }
+
+    /// Whether `has_own_files` will hold for the task's target once `start` is carried out.
+    fn leads_to_own_files(&self, start: &Start) -> bool {
+        let target = self.task.target;
+        match &start.restores[..] {
+            [] => self.has_own_files(target),
+            [_] if start.returns_to_origin() => target == self.origin.binary,
+            _ => start.restores_backup,
+        }
     }
 
     /// Whether `task` is a rollback that never took effect, so that `running` is still the unverified
@@ -264,6 +296,7 @@ impl Restart {
     /// `start_fence` and `start_policy` stay too: a newer fence cannot vouch for the earlier restores,
     /// and `task` may hold the consent for another binary.
     pub(super) fn record_same_binary_start(&mut self) {
+        self.is_back_on_own_files |= self.started.is_none();
         self.pending = None;
         self.started = Some(self.last_binary());
     }
@@ -276,6 +309,7 @@ impl Restart {
             // From here on, the `HalfRestored` phase keeps it from expiring.
             self.restores.clear();
         }
+        self.is_back_on_own_files &= self.unfinished.is_empty();
         self.unfinished.clear();
     }
 
@@ -283,7 +317,7 @@ impl Restart {
     /// `Unverified`, and `verify` neither reports them nor expects the copy's records.
     pub(super) fn cancel_restores_from(&mut self, copy: &CopyId) {
         self.restores.retain(|it| it.copy != *copy);
-        self.restores_backup = false;
+        (self.restores_backup, self.is_back_on_own_files) = (false, false);
         self.findings.retain(|finding| match finding {
             Finding::Restored { from, .. } => from != copy,
             Finding::Converted { .. } => !copy.is_converted(),
@@ -294,6 +328,8 @@ impl Restart {
     /// Enters `Unverified` or `HalfRestored`: the task's target may start once the restores have completed.
     /// It accepts every phase, because a retry or a rollback continues the same restart.
     pub(super) fn record_start(&mut self, start: Start, fence: Option<Fence>) {
+        self.is_back_on_own_files = self.leads_to_own_files(&start);
+        self.unchecked_since_unix_ms = None;
         self.unfinished.clone_from(&start.restores);
         // A restore of everything undoes the earlier restores.
         if start.restores.iter().any(|it| it.models.is_none()) {
@@ -320,6 +356,28 @@ impl Records {
     pub fn has_started(&self) -> bool {
         let phase = self.restart.as_ref().map(Restart::phase);
         phase.is_some_and(|phase| phase != Phase::NotStarted)
+    }
+
+    /// Whether the pending start is a rollback of the last verified binary to its own files.
+    pub fn may_step_aside(&self) -> bool {
+        self.restart.as_ref().is_some_and(|it| {
+            let start = it.pending.as_ref().map(|pending| &pending.start);
+            it.task.is_rollback && start.is_some_and(|start| it.leads_to_own_files(start))
+        })
+    }
+
+    /// Whether that rollback has prepared the files, so that only the start is left.
+    pub fn can_start_on_own_files(&self, binary: Digest) -> bool {
+        self.restart
+            .as_ref()
+            .is_some_and(|it| it.pending.is_none() && it.has_own_files(binary))
+    }
+
+    /// Ends the restart, with `binary` as the verified one.
+    pub(super) fn end_restart(&mut self, task: &DataTask, binary: Digest) {
+        (self.restart, self.readable, self.file_history.cleared) = (None, None, None);
+        self.clear_refusal(task, binary);
+        self.writer = Some(binary);
     }
 
     pub(super) fn is_half_restored(&self) -> bool {

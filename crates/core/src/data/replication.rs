@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::fence::CLIENT_WAIT;
 use super::reading::Items;
 use super::status::{LossCause, LostData};
 use crate::base::ids::{NodeName, PlanId};
@@ -187,6 +188,12 @@ pub enum Note {
     Unmeasured(String),
     #[error("the database was down without a write listener, {MAY_MISS}")]
     Down,
+    #[error("the database was started without a write listener, {MAY_MISS} or out of order")]
+    SteppedAside,
+    #[error(
+        "the restart stalled or took over {CLIENT_WAIT}, so any direct clients were refused for part of it"
+    )]
+    ClientsRefused,
     #[error("the database did not respond for {}s, {MAY_MISS}", .for_ms / 1000)]
     Hung { for_ms: u64 },
     #[error("table {table} has {} rows than on {peer}; {RATE_LIMIT}", describe_gap(*.rows))]
@@ -201,7 +208,7 @@ impl Note {
     /// Returns the loss to report for this finding, if any.
     pub fn loss(&self, is_accepted: bool) -> Option<LostData> {
         let (records, cause) = match self {
-            Self::Replayed(_) | Self::RowGap { .. } => return None,
+            Self::ClientsRefused | Self::Replayed(_) | Self::RowGap { .. } => return None,
             // A peer sends only statements that it has applied. The listener's acknowledgement ended
             // its retries, and the replay may meet other rows or another binary. Aegis's error is too
             // vague to rule that out.
@@ -212,6 +219,7 @@ impl Note {
             | Self::Paused
             | Self::Unmeasured(_)
             | Self::Down
+            | Self::SteppedAside
             | Self::Hung { .. } => (None, LossCause::Interrupted),
             Self::StoreFull(_) => (None, LossCause::StoreFull),
             Self::Reordered => (None, LossCause::Reordered),

@@ -90,6 +90,8 @@ pub enum Report {
     Noticed(Notice),
     /// How clients' statements fare on the release. Needs cluster version 5.
     Statements(Judgement),
+    /// The rollback succeeded only without the host's firewall rules. Needs cluster version 6.
+    SteppedAside,
 }
 
 /// The result of one generation.

@@ -78,7 +78,7 @@ pub enum Effect {
     /// Waits until no client connections remain. Fails with `TimedOut` after the timeout.
     WaitDrained {
         timeout: Millis,
-        /// Waits only for the requests that are running now, because no balancer stops further ones.
+        /// Waits only for the requests that are running now, and for the connections of balancers.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         only_running: bool,
     },
@@ -133,6 +133,9 @@ pub enum Effect {
         copy: Option<DataCopy>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         restore: Option<Restore>,
+        /// Remove the host's firewall rules first, if the binary has its own files back.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        steps_aside: bool,
         timeout: Millis,
     },
     /// Runs one of the data checks. Returns `EffectOutput::Data`.

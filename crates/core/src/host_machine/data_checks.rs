@@ -21,7 +21,7 @@ use super::action::Effect;
 use super::context::{Flow, StepContext};
 use super::input::{EffectOutput, Failure, FailureKind};
 use super::ledger::Work;
-use super::{reports, work};
+use super::{fence, reports, work};
 use crate::base::duration::Millis;
 use crate::base::failure::Class;
 use crate::data::reasons::{Finding, Hold};
@@ -46,7 +46,8 @@ pub enum DataEffect {
     /// Counts the data again. A `Permanent` failure means that data is missing.
     Compare,
     /// Delivers the stored writes, and lets clients and peers reach the database again. It also
-    /// confirms that the ledger has the losses that `Compare` reported.
+    /// confirms that the ledger has the losses that `Compare` reported, and collects the result of
+    /// the start's own commands. A `Permanent` failure means that one of them failed.
     Replay,
 }
 
@@ -79,6 +80,8 @@ pub struct DataOutcome {
     pub lost: Vec<LostData>,
     /// Only the export for a reboot sets this.
     pub outlook: Option<Outlook>,
+    /// Only `Replay` sets this. The running process was started without the firewall rules.
+    pub has_stepped_aside: bool,
 }
 
 impl DataOutcome {
@@ -146,6 +149,9 @@ pub struct Protection {
     pub stays_down: bool,
     /// Clients are shut out or replicated writes are stored, until a `Replay`.
     pub holds_writes: bool,
+    /// See `Records::may_step_aside`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_step_aside: bool,
 }
 
 impl DataEffect {
@@ -238,6 +244,7 @@ pub(super) fn verify_data(context: &mut StepContext, work: &Work) -> Option<Flow
     let (class, is_final) = match (effect, failure.kind) {
         (DataEffect::Compare, FailureKind::Permanent) => (Class::HealthGateFailed, true),
         (DataEffect::Compare, _) => (Class::RejoinFailed, is_late(deadlines.verify.0)),
+        (_, FailureKind::Permanent) => (Class::LauncherActivationFailed, true),
         _ => (
             Class::RejoinFailed,
             is_late(deadlines.verify.0.saturating_add(deadlines.backup.0)),
@@ -278,6 +285,7 @@ pub(super) fn data_effect_done(
         notes,
         pause,
         lost,
+        has_stepped_aside,
         ..
     } = match output {
         EffectOutput::Data(outcome) => outcome.clone(),
@@ -285,6 +293,9 @@ pub(super) fn data_effect_done(
     };
     if pause || !notes.is_empty() {
         reports::report(context, Report::Data { notes, pause });
+    }
+    if has_stepped_aside {
+        fence::report_own_fault(context);
     }
     let has_lost = !lost.is_empty();
     for lost in lost {

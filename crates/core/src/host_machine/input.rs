@@ -121,6 +121,9 @@ pub struct AppliedState {
     /// The cluster version is too old for `Notice::DataLost`.
     #[serde(default)]
     pub cannot_record_loss: bool,
+    /// The cluster version allows `Report::SteppedAside`.
+    #[serde(default)]
+    pub can_report_own_fault: bool,
     /// Whether the other nodes are unhealthy. Set only while this one is being restarted.
     #[serde(default)]
     pub spread: Spread,
@@ -301,6 +304,7 @@ impl AppliedState {
                     Spread::around(&node.name, plan, all_nodes)
                 }),
             cannot_record_loss: version < Cluster::THIRD,
+            can_report_own_fault: version >= Cluster::SIXTH,
             statements: Watch::of(plan, version),
             others_unverified: plan.is_some_and(|plan| plan.has_other_unverified_nodes(&node.name)),
             generation: node.generation,

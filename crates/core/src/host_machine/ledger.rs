@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::action::Effect;
 use super::data_checks::Protection;
 use super::data_loss::DataCopyRecord;
+use super::fence::LastAttempt;
 use super::input::{Failure, Process};
 use super::part::Part;
 use crate::base::digest::Digest;
@@ -147,6 +148,8 @@ pub struct Work {
     /// The clients' statements before the update, until the last judgement has been reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub statement_baseline: Option<Baseline>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_attempt: Option<LastAttempt>,
 }
 
 /// The phase that a generation's work is in.
@@ -284,6 +287,10 @@ impl Ledger {
             expected: self.expected,
             ..Self::new(self.node)
         }
+    }
+
+    pub(super) const fn is_restoring(&self) -> bool {
+        matches!(self.recovery, Some(IsolatedRecovery::Restoring { .. }))
     }
 
     /// Returns the current step, for display and health samples.

@@ -15,6 +15,7 @@ use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::ids::Generation;
 use crate::plans::balancer_waits::BalancerWait;
+use crate::plans::deadlines::Deadlines;
 use crate::plans::progress::Step;
 
 /// The default probe interval. It fits four probes into `PROBE_AGE_MAX`, so a disruptive step
@@ -88,6 +89,8 @@ pub struct Memory {
     pub fallback_for: Option<Generation>,
     /// The data checks have allowed the restore of an earlier binary outside a plan.
     pub is_restore_protected: bool,
+    /// That binary did not start, so its next attempt is made without the firewall rules.
+    pub has_restore_failed_to_start: bool,
     /// The host had no quorum when the current recovery began.
     pub recovery_began_isolated: bool,
     /// The state to which the recovery returns if the data checks of its restore cannot run.
@@ -168,6 +171,7 @@ impl Host {
                 let interval = deadlines.health_interval;
                 (
                     self.startup_probe_interval()
+                        .or(self.rollback_probe_interval())
                         .map_or(interval, |it| it.min(interval)),
                     timeout,
                 )
@@ -177,12 +181,24 @@ impl Host {
     }
 
     /// Returns the interval while the new process does not respond yet. It grows, so that waiting for
-    /// the next probe adds about a tenth to the time of the start.
+    /// the next probe adds about a fortieth to the time of the start.
     fn startup_probe_interval(&self) -> Option<Millis> {
         let (work, probe) = (self.ledger.work.as_ref()?, self.memory.probe.as_ref()?);
-        let interval = Millis(probe.at_ms.saturating_sub(work.since_ms) / 10);
+        let interval = Millis(probe.at_ms.saturating_sub(work.since_ms) / 40);
         (work.phase == Phase::At(Step::Verifying) && !probe.responds())
             .then(|| interval.max(STARTUP_PROBE_INTERVAL))
+    }
+
+    /// Returns the interval in a rollback whose clients wait, unless the operator has set one. Only a
+    /// new release needs time in which to crash before clients reach it.
+    fn rollback_probe_interval(&self) -> Option<Millis> {
+        let (work, probe) = (self.ledger.work.as_ref()?, self.memory.probe.as_ref()?);
+        let deadlines = &work.intent.deadlines;
+        let is_urgent = work.is_rollback() && self.ledger.holds_writes && probe.database.healthy;
+        (is_urgent
+            && self.memory.good_probes < deadlines.health_successes
+            && deadlines.health_interval == Deadlines::default().health_interval)
+            .then_some(STARTUP_PROBE_INTERVAL)
     }
 
     /// Returns the next time after `now_ms` at which a timed wait ends, if there is one.

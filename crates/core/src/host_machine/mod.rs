@@ -52,6 +52,7 @@
 //! | `health_gate`, `exits` | Whether a restarted database is slow, unhealthy or crashing |
 //! | `isolation`, `fallback`, `restore` | Recovery without a plan, after losing quorum or a failed rollback |
 //! | `data_checks`, `data_loss` | Protection of client data |
+//! | `fence` | How long clients wait, and the last attempt without firewall rules |
 //! | `statements` | Whether clients' statements fail more often on the release |
 
 pub(crate) mod input;
@@ -87,6 +88,7 @@ mod revert;
 
 mod exits;
 mod fallback;
+mod fence;
 mod health_gate;
 mod isolation;
 mod restore;

@@ -305,6 +305,7 @@ impl Work {
             rejoin: None,
             protection: None,
             statement_baseline: None,
+            last_attempt: None,
         }
     }
 }

@@ -240,6 +240,7 @@ pub(super) fn handle_report_rejection(context: &mut StepContext, sequence: u64) 
             Report::Preflight { .. }
                 | Report::Stopped
                 | Report::Statements(_)
+                | Report::SteppedAside
                 | Report::Finished { .. }
         );
         let is_kept = pending.sequence != sequence || (is_essential && is_awaited);

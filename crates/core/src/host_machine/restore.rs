@@ -29,6 +29,7 @@ pub(super) fn begin_restore(
     let candidate = candidate.filter(|digest| !data_loss::rollback_loses_writes(context, *digest));
     context.memory.recovery_began_isolated = probes::is_isolated(context);
     context.memory.is_restore_protected = false;
+    context.memory.has_restore_failed_to_start = false;
     context.memory.recovery_before_restore = context.ledger.recovery;
     context.ledger.recovery = Some(match candidate {
         Some(digest) => IsolatedRecovery::Restoring {
@@ -158,6 +159,18 @@ pub(super) fn handle_recovery_result(
             memory.restore_retry_at_ms = context.now.ms.saturating_add(revert::RECHECK_INTERVAL.0);
             context.ledger.recovery = memory.recovery_before_restore;
             return;
+        }
+        (Some(_), Err(_))
+            if context.ledger.holds_writes
+                && matches!(
+                    effect,
+                    Effect::Start {
+                        steps_aside: false,
+                        ..
+                    }
+                ) =>
+        {
+            return memory.has_restore_failed_to_start = true;
         }
         (Some((part, digest)), Ok(_)) if RestorePart::from(part) != RestorePart::Start => {
             let part = part.following();

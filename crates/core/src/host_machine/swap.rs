@@ -234,6 +234,7 @@ pub(super) fn unplanned_start(context: &StepContext, digest: Digest) -> Effect {
         launch_config: LaunchConfig::Previous { plan: None },
         copy: unstarted_work.and_then(Work::data_copy),
         restore: None,
+        steps_aside: context.ledger.is_restoring() && context.memory.has_restore_failed_to_start,
         timeout: revert::deadlines(context).start,
     }
 }
@@ -262,7 +263,12 @@ fn start(context: &mut StepContext, work: &Work, target_digest: Digest) -> Flow 
             PermitStatus::Expired { .. } => {}
         }
     }
-    context.run_for_work(Effect::Start {
+    context.run_for_work(planned_start(work, target_digest))
+}
+
+pub(super) fn planned_start(work: &Work, target_digest: Digest) -> Effect {
+    let deadlines = &work.intent.deadlines;
+    Effect::Start {
         digest: target_digest,
         launch_config: if work.is_rollback() {
             LaunchConfig::Previous {
@@ -278,8 +284,9 @@ fn start(context: &mut StepContext, work: &Work, target_digest: Digest) -> Flow 
             backup,
             timeout: deadlines.backup,
         }),
+        steps_aside: work.last_attempt.is_some(),
         timeout: deadlines.start,
-    })
+    }
 }
 
 fn fail_restart(context: &mut StepContext, failure: &Failure) -> Flow {

@@ -13,7 +13,9 @@ use super::input::{EffectOutput, Failure, FailureKind, HealthProbe};
 use super::ledger::{Phase, Work};
 use super::part::{Part, RestartPart};
 use super::permits::PermitStatus;
-use super::{data_loss, drain, fallback, permits, probes, reports, revert, staging, swap, verify};
+use super::{
+    data_loss, drain, fallback, fence, permits, probes, reports, revert, staging, swap, verify,
+};
 use crate::base::failure::Class;
 use crate::base::text::quotes_log;
 use crate::fleet::intent::{Goal, Intent, PermitKind};
@@ -37,6 +39,9 @@ pub(super) fn drive_work(context: &mut StepContext) -> Flow {
 }
 
 fn drive_step(context: &mut StepContext, step: Step, work: &Work, probe: &HealthProbe) -> Flow {
+    if let Some(flow) = fence::drive_last_attempt(context, work, step) {
+        return flow;
+    }
     match step {
         Step::Staging => staging::drive_staging(context, work, probe),
         Step::Draining => drain::drive_draining(context, work, probe),
@@ -229,6 +234,15 @@ fn complete_part(context: &mut StepContext, effect: &Effect, output: &EffectOutp
         });
         return;
     }
+    if matches!(
+        effect,
+        Effect::Start {
+            steps_aside: true,
+            ..
+        }
+    ) {
+        fence::last_attempt_started(context);
+    }
     context.next_part();
 }
 
@@ -240,6 +254,9 @@ pub(super) fn fail(
     class: Class,
     detail: impl Into<String>,
 ) -> Flow {
+    if let Some(flow) = fence::step_aside(context, step, class) {
+        return flow;
+    }
     let (mut detail, mut reported) = (detail.into(), class);
     if let Some((settings, class)) = suspect_settings(context, class) {
         (detail, reported) = (format!("{detail}; {settings}"), class);

@@ -66,7 +66,8 @@ pub fn min_cluster_version(kept: &BTreeSet<BalancerWait>) -> Cluster {
     }
 }
 
-/// Returns the waits that a host without a balancer may skip. A plan's hook may drive a balancer.
+/// Returns the waits that a host without a balancer may skip. A plan's hook may drive a balancer,
+/// but is no reason to wait for a pool's connections.
 pub fn optional(plan: &Plan, version: Cluster) -> BTreeSet<BalancerWait> {
     optional_under(&plan.strategy, &plan.kept_waits, version)
 }
@@ -80,7 +81,7 @@ pub fn optional_under(
     let deadlines = &strategy.deadlines;
     let is_optional = |wait: &BalancerWait| {
         version >= Cluster::FIFTH
-            && strategy.hooks.is_empty()
+            && (strategy.hooks.is_empty() || *wait == BalancerWait::Drain)
             && wait.is_default(deadlines)
             && !kept.contains(wait)
             && (*wait != BalancerWait::Drain || deadlines.in_flight == InFlight::Drain)

@@ -35,7 +35,7 @@ pub struct Deadlines {
     pub soak: Millis,
     // How long the database may be unhealthy after verification before the node fails.
     pub health_grace: Millis,
-    // The interval and timeout of health probes.
+    // The interval and timeout of health probes. A rollback whose clients wait shortens the default interval.
     pub health_interval: Millis,
     pub health_timeout: Millis,
     // The number of consecutive healthy probes that verification requires.

@@ -114,16 +114,28 @@ pub(crate) fn quarantine_if_failed(state: &mut State, context: &mut Context<'_>,
     put(state, context, quarantine);
 }
 
+/// Attributes the failure that began the plan's rollback to the host.
+pub(crate) fn spare_release(plan: &mut Plan) {
+    if let Some(cause) = plan
+        .rollback
+        .as_mut()
+        .filter(|it| is_release_fault(it.class))
+    {
+        cause.class = Class::ApplyFailed;
+    }
+}
+
+/// Whether the database was unhealthy on the new binary, or failed to start.
+const fn is_release_fault(class: Class) -> bool {
+    matches!(
+        class,
+        Class::HealthGateFailed | Class::LauncherActivationFailed
+    )
+}
+
 /// Describes the failure if the release caused it, and not the host, the network, an operator or
 /// the rollback target.
 fn release_failure(plan: &Plan) -> Option<String> {
-    // The database was unhealthy on the new binary, or failed to start.
-    let is_release_fault = |class: Class| {
-        matches!(
-            class,
-            Class::HealthGateFailed | Class::LauncherActivationFailed
-        )
-    };
     let caused_rollback = plan
         .rollback
         .as_ref()

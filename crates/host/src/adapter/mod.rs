@@ -272,7 +272,8 @@ impl Adapter {
             return None;
         }
         let entry = self.peer_view(peer).await.ok()?;
-        if entry.is_none() && matches!(self, Self::Aegis(aegis) if aegis.rejects_heartbeats(peer)) {
+        // Such a peer may list this node from its own join, but never updates that entry.
+        if matches!(self, Self::Aegis(aegis) if aegis.rejects_heartbeats(peer)) {
             return None;
         }
         Some((peer.name.clone(), entry.map(|entry| entry.last_seen_ms)))

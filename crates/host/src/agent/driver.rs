@@ -168,10 +168,9 @@ impl Driver {
         let at_ms = boot_clock::now_ms().saturating_sub(contact_age_ms);
         // This precedes the state, whose permit may begin the drain.
         if self.is_updating() {
-            let may_skip = self.effects.needs_no_balancer() && self.readiness.has_no_balancer();
-            let waits = may_skip.then(|| self.link.optional_waits());
-            self.step(background, Input::SkippedWaits(waits.unwrap_or_default()))
-                .await?;
+            let (mut waits, needless) = (self.link.optional_waits(), self.effects.needless_waits());
+            waits.retain(|it| needless.contains(it));
+            self.step(background, Input::SkippedWaits(waits)).await?;
         }
         // `Contact` reports when this host last knew that the cluster had a quorum. It implies that
         // the applied state was current then, so that state must be delivered first.
@@ -289,6 +288,9 @@ impl Driver {
         input: Input,
     ) -> Result<(), files::Error> {
         let mut actions: VecDeque<Action> = advance(&mut self.host, input, self.clock.now()).into();
+        if let Some(protector) = self.effects.protector() {
+            protector.note_progress(self.host.is_restart_progressing(self.clock.now().ms));
+        }
         while let Some(action) = actions.pop_front() {
             self.perform(background, action).await?;
         }

@@ -7,6 +7,7 @@ use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::host_machine::{Effect, EffectOutput, Failure, HealthProbe, Ledger};
+use aegis_updates_core::plans::balancer_waits::BalancerWait;
 use aegis_updates_core::statements::{Counters, Unread};
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
@@ -68,10 +69,9 @@ pub trait HostEffects: Send + Sync + 'static {
         Box::pin(async { Ok(()) })
     }
 
-    /// Whether `before_drain` found that clients will wait for the restart, and that no hook drives a
-    /// load balancer.
-    fn needs_no_balancer(&self) -> bool {
-        false
+    /// Returns the waits that serve no purpose, because `before_drain` found that clients will wait.
+    fn needless_waits(&self) -> &'static [BalancerWait] {
+        &[]
     }
 
     /// Waits until a shared binary has followed this node's finished update or rollback.

@@ -31,7 +31,27 @@ pub(super) fn spawn(
     tasks.spawn(monitor_replication(effects.clone(), events.clone()));
     tasks.spawn(monitor_service(effects.clone()));
     tasks.spawn(monitor_pauses(effects.clone()));
+    tasks.spawn(monitor_commands(effects.clone()));
     tasks
+}
+
+/// Keeps the process manager's commands from waiting for the listener.
+async fn monitor_commands(effects: Arc<dyn HostEffects>) {
+    while let Some(protector) = effects.protector() {
+        let is_urgent = match protector.unblock_commands().await {
+            Ok(()) => protector.link.active_plan().is_some(),
+            Err(why) => {
+                tracing::warn!(%why, "cannot reset the connection of a command that delays the restart");
+                false
+            }
+        };
+        sleep(if is_urgent {
+            LISTENER_CHECK_INTERVAL
+        } else {
+            MANAGER_CHECK_INTERVAL
+        })
+        .await;
+    }
 }
 
 /// Notices that the host did not run. It waits for nothing else, so a slow step is no pause.

@@ -42,6 +42,8 @@ pub struct Balancers {
     nameless_check_ms: Option<u64>,
     /// The addresses that have repeated such a check, with the time of the last one.
     nameless: BTreeMap<IpAddr, u64>,
+    /// The clients of `/ready`: when each last asked, and whether that was a repetition.
+    ready_clients: BTreeMap<IpAddr, (u64, bool)>,
     /// Something has polled this daemon or an earlier one.
     was_polled: bool,
 }
@@ -55,6 +57,7 @@ impl Balancers {
             unnamed_ms: None,
             nameless_check_ms: None,
             nameless: BTreeMap::new(),
+            ready_clients: BTreeMap::new(),
             was_polled: false,
         }
     }
@@ -115,6 +118,24 @@ impl Balancers {
         if is_repeated || !self.named.keys().any(|(address, _)| *address == client) {
             self.record_unnamed(now_ms);
         }
+    }
+
+    pub(crate) fn record_ready_request(&mut self, client: IpAddr, now_ms: u64) {
+        self.ready_clients
+            .retain(|_, (at_ms, _)| is_recent(*at_ms, now_ms));
+        let is_repeated = self.ready_clients.contains_key(&client);
+        if is_repeated || self.ready_clients.len() < NAMED_MAX {
+            self.ready_clients.insert(client, (now_ms, is_repeated));
+        }
+        self.record_unnamed(now_ms);
+    }
+
+    /// Returns the addresses that keep asking `/ready`. A single request is probably an operator's.
+    pub fn ready_pollers(&self, now_ms: u64) -> BTreeSet<IpAddr> {
+        let clients = self.ready_clients.iter();
+        let pollers =
+            clients.filter(|(_, (at_ms, is_repeated))| *is_repeated && is_recent(*at_ms, now_ms));
+        pollers.map(|(address, _)| address.to_canonical()).collect()
     }
 
     /// Records a poll that proves nothing about where its sender routes clients.

@@ -153,8 +153,19 @@ impl ReadinessSwitch {
         let _ = self.balancers.subscribe().changed().await;
     }
 
-    /// Records a poll that acknowledges nothing, such as a request for `/ready`.
-    pub fn record_unnamed_poll(&self) {
+    /// Returns the addresses that keep polling this host in either way.
+    pub fn balancer_addresses(&self) -> BTreeSet<IpAddr> {
+        let pollers = self.balancers.borrow().ready_pollers(boot_clock::now_ms());
+        &pollers | &self.agent_check_clients()
+    }
+
+    pub fn record_ready_request(&self, client: IpAddr) {
+        self.balancers
+            .send_modify(|it| it.record_ready_request(client, boot_clock::now_ms()));
+    }
+
+    /// Records a poll that acknowledges nothing.
+    fn record_unnamed_poll(&self) {
         self.balancers
             .send_modify(|balancers| balancers.record_unnamed(boot_clock::now_ms()));
     }

@@ -14,17 +14,65 @@ use crate::process::subprocess;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 impl HookRunner {
-    /// Repeats the hook until it succeeds, because the database may not have opened its port yet. If
-    /// the process exits, verification reports that instead.
+    /// Runs the hook, unless it has succeeded for this process.
     pub(super) async fn on_started(
         &self,
         process: ProcessIdentity,
         time_limit: Duration,
     ) -> Result<(), Failure> {
+        self.run_after_start(process, time_limit, true).await
+    }
+
+    /// Waits for a hook that runs in the background. If that has failed, the fence may have been the
+    /// cause, so the hook gets one more attempt.
+    pub(super) async fn finish_after_start(
+        &self,
+        process: ProcessIdentity,
+        time_limit: Duration,
+    ) -> Result<(), Failure> {
+        self.run_after_start(process, time_limit, false).await
+    }
+
+    pub(super) fn is_after_start_running(&self) -> bool {
+        self.last_started.try_lock().is_err()
+    }
+
+    async fn run_after_start(
+        &self,
+        process: ProcessIdentity,
+        time_limit: Duration,
+        repeats: bool,
+    ) -> Result<(), Failure> {
+        let mut last = self.last_started.lock().await;
+        if *last == Some((process, true)) {
+            return Ok(());
+        }
+        let is_first = last.replace((process, false)) != Some((process, false));
+        // The hook of a release that has crashed must not delay that of its rollback.
+        let exited = async {
+            sleep(RETRY_INTERVAL).await;
+            while process.is_running() {
+                sleep(RETRY_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            result = self.repeat_after_start(process, time_limit, repeats || is_first) => result?,
+            () = exited => {}
+        }
+        *last = Some((process, true));
+        Ok(())
+    }
+
+    /// Repeats the hook until it succeeds, because the database may not have opened its port yet. If
+    /// the process exits, verification reports that instead.
+    async fn repeat_after_start(
+        &self,
+        process: ProcessIdentity,
+        time_limit: Duration,
+        repeats: bool,
+    ) -> Result<(), Failure> {
         let started = Instant::now();
         let time_left = || time_limit.saturating_sub(started.elapsed());
-        let mut last_started = self.last_started.lock().await;
-        *last_started = Some(process);
         let command = match self.load_config().await {
             Ok((_, hooks)) => hooks.after_start,
             // Most hosts have no such hook, and a database that needs it fails its verification.
@@ -41,7 +89,7 @@ impl HookRunner {
                 break;
             }
             // An attempt without time to finish would replace this error with a timeout.
-            if time_left() < RETRY_INTERVAL * 4 {
+            if !repeats || time_left() < RETRY_INTERVAL * 4 {
                 let why = format!("hook after_start failed: {error}");
                 tracing::warn!("{why}");
                 return Err(Failure::new(FailureKind::Permanent, why));
@@ -66,7 +114,7 @@ impl HookRunner {
         let is_missed = self
             .last_started
             .try_lock()
-            .is_ok_and(|mut last| process.is_running() && last.replace(process) != Some(process));
+            .is_ok_and(|last| process.is_running() && last.is_none_or(|(it, _)| it != process));
         if is_missed {
             let (runner, time_limit) =
                 (Arc::clone(self), work.intent.deadlines.start.as_duration());

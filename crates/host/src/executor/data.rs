@@ -36,10 +36,26 @@ impl Executor {
             aegis.forget_session();
         }
         let intent = self.latest.borrow().work().map(|it| it.intent.clone());
+        let run = || Box::pin(protector.run(effect, intent.as_ref(), cancel));
+        let steps = async {
+            if let DataEffect::Protect(task) = effect {
+                self.stop_dependents(task.stop_timeout).await;
+            }
+            let is_hook_running = self.hook_runner.is_after_start_running();
+            match (effect, run().await) {
+                // The hook may be about to unseal the vault.
+                (DataEffect::Compare, Err(_))
+                    if is_hook_running && protector.lacks_only_access().await =>
+                {
+                    self.await_hook().await?;
+                    run().await
+                }
+                (DataEffect::Replay, Ok(outcome)) => self.collect_start().await.map(|()| outcome),
+                (_, result) => result,
+            }
+        };
         // The state machine cancels only a rehearsal or a comparison.
-        let outcome = cancel
-            .run_until_cancelled(Box::pin(protector.run(effect, intent.as_ref(), cancel)))
-            .await;
+        let outcome = cancel.run_until_cancelled(steps).await;
         outcome
             .ok_or_else(Failure::cancelled)?
             .map(EffectOutput::Data)

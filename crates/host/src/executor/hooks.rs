@@ -44,7 +44,7 @@ pub struct Hooks {
     /// Stops the database instead of a signal, with `manager = "command"`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub stop: Vec<String>,
-    /// Runs after a start and before verification, and is repeated until it succeeds.
+    /// Runs after a start and before the node returns to rotation, and is repeated until it succeeds.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub after_start: Vec<String>,
     /// Runs when the node may receive traffic again. If it fails, it is retried, and no other node
@@ -95,8 +95,8 @@ pub struct HookRunner {
     after_hooks_done: Mutex<bool>,
     /// Serializes the `after_drain` and `after_undrain` hooks, so that they run in order.
     hook_lock: tokio::sync::Mutex<()>,
-    /// The last process for which `after_start` has run. Locked while it runs.
-    pub(super) last_started: tokio::sync::Mutex<Option<ProcessIdentity>>,
+    /// The last process for which `after_start` has run, and whether it succeeded. Locked while it runs.
+    pub(super) last_started: tokio::sync::Mutex<Option<(ProcessIdentity, bool)>>,
 }
 
 impl HookRunner {

@@ -13,6 +13,7 @@ mod artifacts;
 mod crashes;
 mod data;
 mod failures;
+mod fence;
 mod fetching;
 mod handover;
 mod hooks;
@@ -41,6 +42,7 @@ use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::host_machine::{
     Effect, EffectOutput, Failure, FailureKind, HealthProbe, Ledger,
 };
+use aegis_updates_core::plans::balancer_waits::BalancerWait;
 use aegis_updates_core::statements::{Counters, Unread};
 use futures_util::future::BoxFuture;
 use tokio::sync::{Mutex, watch};
@@ -97,11 +99,13 @@ pub struct Executor {
     prefetch: std::sync::Mutex<fetching::PrefetchTask>,
     /// Whether the ledger allows client traffic. The ledger is saved before each action starts.
     is_in_rotation: AtomicBool,
-    /// The plan in which this node's clients will wait, unless a hook drives a load balancer.
-    clients_wait_in: watch::Sender<Option<PlanId>>,
+    /// The plan in which this node's clients will wait, and whether a hook drives a load balancer.
+    clients_wait_in: watch::Sender<Option<(PlanId, bool)>>,
     latest: watch::Sender<latest::Latest>,
     /// Held while the service's configuration is changed.
     service_lock: Mutex<()>,
+    /// Held while the units that depend on the database are stopped or started.
+    dependents_lock: Mutex<()>,
     follower: Option<shared_binary::Follower>,
     watches_statements: bool,
 }
@@ -157,6 +161,7 @@ impl Executor {
             clients_wait_in: watch::Sender::default(),
             latest: watch::Sender::default(),
             service_lock: Mutex::default(),
+            dependents_lock: Mutex::default(),
             follower: None,
             watches_statements: false,
             prefetch: std::sync::Mutex::default(),
@@ -250,8 +255,8 @@ impl Executor {
             Effect::WaitDrained {
                 timeout,
                 only_running: true,
-            } => self.wait_for_requests(*timeout).await,
-            Effect::WaitDrained { timeout, .. } => self.wait_drained(*timeout).await,
+            } => self.wait_for_requests_and_balancers(*timeout).await,
+            Effect::WaitDrained { timeout, .. } => self.wait_drained(*timeout, None).await,
             Effect::Undrain => self.undrain().await,
             Effect::Flush {
                 timeout,
@@ -290,13 +295,22 @@ impl Executor {
                 launch_config: launch,
                 copy,
                 restore,
+                steps_aside,
                 timeout,
             } => {
-                match restore {
-                    Some(restore) => self.restore(restore).await?,
-                    None => self.prepare_data(digest, *launch, copy.as_ref()).await?,
+                if *steps_aside {
+                    self.step_aside(*digest).await;
                 }
-                self.start(digest, *launch, *timeout).await
+                let start = async {
+                    match restore {
+                        Some(restore) => self.restore(restore).await?,
+                        None => self.prepare_data(digest, *launch, copy.as_ref()).await?,
+                    }
+                    self.start(digest, *launch, *timeout).await
+                };
+                let started = start.await;
+                self.step_back(false).await;
+                started
             }
             Effect::Data(effect) => self.run_data_effect(effect, cancel).await,
             Effect::AskPeers { timeout } => self.ask_peers(*timeout).await,
@@ -360,7 +374,10 @@ impl HostEffects for Executor {
         });
         self.hook_runner.run_missed_after_start(ledger, probe);
         Box::pin(async move {
-            let sample = self.build_sample(ledger, probe, switch).await;
+            let mut sample = self.build_sample(ledger, probe, switch).await;
+            if let Some(cause) = self.protector.as_ref().and_then(Protector::fence_cause) {
+                cause.add_to(&mut sample);
+            }
             self.track_handover(&ledger.node, &sample);
             sample
         })
@@ -387,9 +404,18 @@ impl HostEffects for Executor {
         Box::pin(async { tokio::join!(self.prepare_service(false), self.prepare_listener()).0 })
     }
 
-    fn needs_no_balancer(&self) -> bool {
-        let plan = self.link.active_plan();
-        plan.is_some_and(|plan| *self.clients_wait_in.borrow() == Some(plan.id))
+    fn needless_waits(&self) -> &'static [BalancerWait] {
+        let (plan, found) = (self.link.active_plan(), *self.clients_wait_in.borrow());
+        match found
+            .filter(|(id, _)| plan.is_some_and(|it| it.id == *id))
+            .zip(self.protector.as_ref())
+        {
+            Some(((_, false), protector)) if protector.readiness.has_no_balancer() => {
+                &BalancerWait::ALL
+            }
+            Some(_) => &[BalancerWait::Drain],
+            None => &[],
+        }
     }
 
     fn after_update(&self) -> BoxFuture<'_, ()> {
@@ -422,6 +448,8 @@ impl HostEffects for Executor {
                 protector.maintain().await;
             }
             self.settle_settings().await;
+            self.review_fence().await;
+            self.start_dependents().await?;
             self.process.ensure_manager_running().await
         })
     }

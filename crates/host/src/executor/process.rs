@@ -31,10 +31,16 @@ impl Executor {
         self.forget_refused_stop().await;
         self.crashes.begin_restart();
         self.release_restart_guard().await;
+        if let Some(protector) = &self.protector {
+            protector.admit_stop_command().await;
+        }
         let stopped = self
             .process
             .stop(time_limit.as_duration(), stays_down)
             .await;
+        if let Some(protector) = &self.protector {
+            protector.end_admission().await;
+        }
         if let Err(error) = stopped {
             self.role_recorder.invalidate().await;
             let is_still_running = matches!(error, Error::StillStopping { .. });
@@ -78,7 +84,8 @@ impl Executor {
     }
 
     /// Restores the binary's execute permission if it was removed, starts the database, and
-    /// verifies that it runs the binary with this digest. Then runs the `after_start` hook.
+    /// verifies that it runs the binary with this digest. Then runs the `after_start` hook, in the
+    /// background if it would wait behind the fence.
     pub(super) async fn start(
         &self,
         digest: &Digest,
@@ -137,6 +144,7 @@ impl Executor {
                 return Err(failure);
             }
         };
+        self.step_back(true).await;
         fail_point("start.after");
         self.save_start().await;
         if running.digest != *digest {
@@ -151,10 +159,14 @@ impl Executor {
         let time_left = time_limit
             .as_duration()
             .saturating_sub(started_at.elapsed());
-        let hook_result = self
-            .hook_runner
-            .on_started(running.identity, time_left)
-            .await;
+        let runner = self.hook_runner.clone();
+        let hook = async move { runner.on_started(running.identity, time_left).await };
+        let hook_result = if self.shuts_clients_out() {
+            tokio::spawn(hook);
+            Ok(())
+        } else {
+            hook.await
+        };
         // A broken hook must not block a rollback, so there the database's health decides.
         if matches!(launch_config, LaunchConfig::Configured { .. }) {
             hook_result?;

@@ -17,6 +17,7 @@ use super::hooks::HookPhase;
 use super::{Executor, handover};
 use crate::adapter::{self, RejoinEvidence};
 use crate::process::{active_clients, recent_senders, running_requests};
+use crate::protection::sources::is_local;
 use crate::storage::files::run_blocking;
 
 /// Connections are polled, because the kernel sends no notification when one closes.
@@ -35,16 +36,12 @@ impl Executor {
         let Some((protector, plan)) = self.protector.as_ref().zip(self.link.active_plan()) else {
             return;
         };
-        let is_direct = protector.prepare_listener().await == Ok(true)
-            && self
-                .hook_runner
-                .load_config()
-                .await
-                .is_ok_and(|(_, hooks)| {
-                    hooks.after_drain.is_empty() && hooks.after_undrain.is_empty()
-                });
+        let do_clients_wait = protector.prepare_listener().await == Ok(true);
+        let config = self.hook_runner.load_config().await;
+        let has_hooks =
+            !config.is_ok_and(|(_, it)| it.after_drain.is_empty() && it.after_undrain.is_empty());
         self.clients_wait_in
-            .send_replace(is_direct.then_some(plan.id));
+            .send_replace(do_clients_wait.then_some((plan.id, has_hooks)));
     }
 
     /// Moves the database's leadership away and drains it. Then runs the `after_drain` hook and the
@@ -111,18 +108,39 @@ impl Executor {
         Ok(EffectOutput::Nothing)
     }
 
-    /// Waits for the requests that are running now. A pool's connections never close.
-    pub(super) async fn wait_for_requests(
+    /// A balancer closes its connections to a drained node, but a pool never does.
+    pub(super) async fn wait_for_requests_and_balancers(
         &self,
         time_limit: Millis,
     ) -> Result<EffectOutput, Failure> {
+        let balancers = self
+            .protector
+            .iter()
+            .flat_map(|it| it.readiness.balancer_addresses());
+        let mut balancers = BTreeSet::from_iter(balancers);
+        if balancers.is_empty() {
+            return self.wait_for_requests(time_limit).await;
+        }
+        // A balancer on this host may poll one of its addresses, and connect to another.
+        if balancers.iter().any(|it| is_local(*it)) {
+            balancers.insert(Ipv4Addr::LOCALHOST.into());
+        }
+        let (requests, closed) = tokio::join!(
+            self.wait_for_requests(time_limit),
+            self.wait_drained(time_limit, Some(&balancers))
+        );
+        requests.and(closed)
+    }
+
+    /// Waits for the requests that are running now.
+    async fn wait_for_requests(&self, time_limit: Millis) -> Result<EffectOutput, Failure> {
         let (started, port) = (Instant::now(), self.paths.port);
         let Ok(Some(database)) = self.process.find_process().await else {
-            return self.wait_drained(time_limit).await;
+            return self.wait_drained(time_limit, None).await;
         };
         let list = || run_blocking(move || running_requests(port, database.pid));
         let Ok(mut awaited) = list().await else {
-            return self.wait_drained(time_limit).await;
+            return self.wait_drained(time_limit, None).await;
         };
         while !awaited.is_empty() {
             if started.elapsed() + CONNECTION_POLL_INTERVAL >= time_limit.as_duration() {
@@ -142,8 +160,13 @@ impl Executor {
         Ok(EffectOutput::Nothing)
     }
 
-    /// Waits until the database has no active client connections. A stopped database has none.
-    pub(super) async fn wait_drained(&self, time_limit: Millis) -> Result<EffectOutput, Failure> {
+    /// Waits until the database has no active client connections, or none from `only`. A stopped
+    /// database has none.
+    pub(super) async fn wait_drained(
+        &self,
+        time_limit: Millis,
+        only: Option<&BTreeSet<IpAddr>>,
+    ) -> Result<EffectOutput, Failure> {
         let (started, port) = (Instant::now(), self.paths.port);
         let deadline = started + time_limit.as_duration();
         // A probe can be a child process, and etcd serves its JSON API through a connection to itself.
@@ -168,6 +191,7 @@ impl Executor {
                 let senders = run_blocking(move || recent_senders(port, period)).await;
                 first = &first - &senders.unwrap_or_default();
             }
+            clients.retain(|it| only.is_none_or(|only| only.contains(&it.ip().to_canonical())));
             let connection_count = count_awaited(&clients, &first, &peers);
             if connection_count == 0 {
                 return Ok(EffectOutput::Nothing);

@@ -74,6 +74,8 @@ pub enum Job {
     },
     /// Refuses clients, stores the writes that peers replicate meanwhile, and replays them.
     Listen(listener::Settings),
+    /// Resets the TCP connections whose sockets have these inodes.
+    ResetSockets(Vec<u64>),
     /// Checks that `ChangeService` is possible.
     CheckService(ServiceChange),
     /// Edits the process manager's configuration of the database.
@@ -159,6 +161,7 @@ pub async fn execute(
         Job::ReplaceShared(replacement) => encode_status(replacement.apply()),
         Job::EvaluateEcosystem(app, file) => encode(Ok(ecosystem::evaluate(&app, &file).await)),
         Job::InspectNewDirectory(location) => encode(Ok(new_directory::inspect(&location))),
+        Job::ResetSockets(inodes) => encode_status(crate::process::tcp::reset_all(&inodes)),
         Job::ProbeSandbox => encode(sandbox::probe().await),
         Job::ProbeListener => encode(listener::probe().await),
         Job::Trial(trial) => {

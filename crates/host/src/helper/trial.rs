@@ -272,6 +272,7 @@ async fn run_steps(
                     let run = Some(Box::new(TrialRun {
                         version,
                         restart_ms,
+                        refuses_login: adapter.as_aegis().is_ok_and(|it| it.refuses_live_login()),
                     }));
                     Ok(Reading { run, ..reading })
                 }

@@ -48,13 +48,36 @@ impl Dependents {
             .read()
             .await
             .filter(|earlier| earlier.is_stopping || earlier.started_for != running);
+        // Units that are down already must also start if this stop fails.
+        let started_for =
+            running.filter(|_| earlier.as_ref().is_none_or(|it| it.started_for.is_some()));
         units.extend(earlier.unwrap_or_default().units);
         self.write(Record {
             units,
-            started_for: running,
+            started_for,
             is_stopping: true,
         })
         .await
+    }
+
+    /// Stops the active dependents while `running` still serves them. The next `start` undoes that,
+    /// even if the database is never stopped.
+    pub(crate) async fn stop(
+        &self,
+        backend: &dyn ServiceBackend,
+        running: ProcessIdentity,
+    ) -> Result<(), Error> {
+        self.record(backend, Some(running)).await?;
+        let Some(record) = self.read().await else {
+            return Ok(());
+        };
+        let units = record.units.clone();
+        self.write(Record {
+            started_for: None,
+            ..record
+        })
+        .await?;
+        backend.stop_dependents(&units).await
     }
 
     /// Starts the recorded dependents once for each new database process.

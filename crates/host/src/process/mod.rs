@@ -83,6 +83,32 @@ pub trait ProcessManager: Send + Sync + 'static {
     /// immediately starts the binary that is now installed, unless `stays_down` is set.
     fn stop(&self, timeout: Duration, stays_down: bool) -> BoxFuture<'_, Result<(), Error>>;
 
+    /// Stops the services that the manager would stop before the database, and waits for them.
+    fn stop_dependents(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Starts the services that a restart has stopped, if the database runs. Called every second.
+    fn start_dependents(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Returns the control group in which the manager runs a command before it stops the database.
+    fn stop_command_group(&self) -> BoxFuture<'_, Option<String>> {
+        Box::pin(async { None })
+    }
+
+    /// Returns the process that the manager waits for before it starts the database or, with
+    /// `includes_stop`, before it completes a planned stop.
+    fn awaited_command(&self, _includes_stop: bool) -> BoxFuture<'_, Option<u32>> {
+        Box::pin(async { None })
+    }
+
+    /// Waits for what the manager runs after a start, and fails if that has ended the process.
+    fn finish_start(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// Whether the running process is known to have been asked to stop.
     fn is_stopping(&self) -> BoxFuture<'_, bool>;
 

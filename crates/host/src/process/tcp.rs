@@ -95,7 +95,19 @@ pub fn sockets(states: StateFlags) -> io::Result<Vec<Socket>> {
     Ok(sockets)
 }
 
+/// Resets the open or opening connections whose sockets have these inodes.
+pub fn reset_all(inodes: &[u64]) -> io::Result<()> {
+    let mut open = sockets(StateFlags::SYN_SENT | StateFlags::ESTABLISHED)?;
+    open.retain(|it| inodes.contains(&it.inode()));
+    open.iter().try_for_each(Socket::reset)
+}
+
 impl Socket {
+    /// Whether a listening socket can queue another connection.
+    pub const fn has_room(&self) -> bool {
+        self.0.header.recv_queue < self.0.header.send_queue
+    }
+
     /// Reads the socket again, if it still exists. This is much faster than a listing.
     pub fn refreshed(self) -> Self {
         find(self.0.header.family, self.0.header.socket_id.clone()).unwrap_or(self)

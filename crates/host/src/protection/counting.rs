@@ -10,10 +10,11 @@ use aegis_updates_core::data::unknown::Unknown;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::session::Session;
-use crate::adapter::aegis::count::models::GRAPH;
+use crate::adapter::aegis::count::models::{GRAPH, USERS};
 use crate::adapter::aegis::count::{Context, KnownItems, OLD_SECRETS, Server};
 use crate::adapter::aegis::survey::Survey;
 use crate::helper::file_jobs::FileJob;
+use crate::process::launch::Launch;
 use crate::process::{ProcessIdentity, proc};
 use crate::system::boot_clock;
 use crate::system::wall_clock::unix_ms;
@@ -82,6 +83,27 @@ impl Session<'_> {
             users.values_mut().for_each(|it| *it = it.saturating_sub(1));
         }
         Ok(reading)
+    }
+
+    /// Keeps the login of the administrator that this restart has given a database without users.
+    pub(super) async fn adopt_first_administrator(&self) {
+        let records = &self.state.records;
+        let was_open = records
+            .restart
+            .as_ref()
+            .is_some_and(|it| !it.origin.refused_login)
+            && records
+                .last_reading
+                .as_ref()
+                .is_some_and(|it| !it.has_records(USERS.name));
+        if was_open
+            && let Ok(aegis) = self.protector.adapter.as_aegis()
+            && let Ok(Some(process)) = self.protector.process.find_process().await
+            && let Some(launch) = Launch::from_pid(process.pid)
+            && let Err(error) = aegis.keep_administrator(&launch.environment).await
+        {
+            tracing::warn!(%error, "cannot store the login of the first administrator");
+        }
     }
 
     pub(super) async fn survey(&self) -> Result<Option<Survey>, Unknown> {

@@ -6,7 +6,7 @@
 //! that peers replicated meanwhile, `standby` protects such writes for the rest of the plan, and `peers`
 //! observes the other databases. `preview` and `catalog` serve an operator's requests. `counting`
 //! counts the live database, and `carry` keeps what a restart forgets. `reboot` does so for an
-//! operator's drain.
+//! operator's drain. `fence` and `rehearsal` keep the fence from causing an outage.
 //!
 //! Work that needs more privileges than the daemon's sandbox grants runs in `crate::helper`, which
 //! `launcher` starts.
@@ -15,11 +15,13 @@ mod carry;
 pub mod catalog;
 mod copy_notes;
 mod counting;
+mod fence;
 pub mod launcher;
 mod own_log;
 pub(crate) mod peers;
 pub mod preview;
 mod reboot;
+mod rehearsal;
 mod replay;
 mod session;
 pub(crate) mod settings;
@@ -34,6 +36,7 @@ use std::sync::Arc;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::carry::Carry;
 use aegis_updates_core::data::copy::CopyId;
+use aegis_updates_core::data::fence::Cause;
 use aegis_updates_core::data::host::DataHost;
 use aegis_updates_core::data::procedure::{self, Prepared, Purpose};
 use aegis_updates_core::data::reasons::Hold;
@@ -51,6 +54,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 pub use self::carry::remaining_export;
+pub use self::fence::find_obstacle;
 use self::launcher::Helper;
 use self::session::Session;
 use crate::adapter::Adapter;
@@ -113,6 +117,10 @@ pub struct Memory {
     carry: watch::Sender<Option<Carry>>,
     graph_count: watch::Sender<Option<counting::GraphCount>>,
     import_refusal: watch::Sender<Option<Unknown>>,
+    /// `None` until the driver has run.
+    is_progressing: watch::Sender<Option<bool>>,
+    /// The result of the last review, and since when it applies.
+    fence_cause: watch::Sender<Option<(Cause, u64)>>,
 }
 
 impl Protector {
@@ -170,11 +178,13 @@ impl Protector {
                         stays_down: prepared.is_checked
                             && self.process.check_can_stay_stopped().await.is_ok(),
                         holds_writes: session.state.restart_coverage.is_some(),
+                        may_step_aside: session.state.records.may_step_aside(),
                     },
                     ..DataOutcome::from_findings(&prepared.findings)
                 }
             }
             DataEffect::Compare => {
+                session.adopt_first_administrator().await;
                 let mut outcome =
                     DataOutcome::from_findings(&procedure::verify(&mut session).await?);
                 let removed = session.take_removed().await;
@@ -201,12 +211,19 @@ impl Protector {
             self.memory.last_rehearsal.send_replace(text);
         };
         record("not run");
-        let result = procedure::rehearse(session, task).await;
+        let result = procedure::rehearse(session, task).await.and_then(|mut it| {
+            it.findings
+                .extend(session.judge_rehearsal(task, &it.findings)?);
+            Ok(it)
+        });
         match &result {
             Ok(_) if session.state.records.rehearsed.is_some() => record("passed"),
-            Err(Hold::WouldLose { .. } | Hold::DoesNotStart { .. } | Hold::WrongVersion { .. }) => {
-                record("failed")
-            }
+            Err(
+                Hold::RefusesLogin
+                | Hold::WouldLose { .. }
+                | Hold::DoesNotStart { .. }
+                | Hold::WrongVersion { .. },
+            ) => record("failed"),
             _ => {}
         }
         result
@@ -253,6 +270,7 @@ impl Protector {
         copy: Option<&DataCopy>,
         is_rollback: bool,
     ) -> Result<(), Failure> {
+        self.end_admission().await;
         let mut session = Session::open(self).await.map_err(Hold::Failed)?;
         let Some(copy) = copy else {
             let purpose = if is_rollback {

@@ -89,6 +89,9 @@ impl DataPreview {
                     "replicated writes cannot be stored ({why}), so plans on this host need --accept-loss {REPLICATED_WRITES}"
                 ));
             }
+        } else if let Ok(aegis) = self.adapter.as_aegis() {
+            let obstacle = super::find_obstacle(aegis.address()).await;
+            warnings.extend(obstacle.map(|it| format!("the plan will be refused, because {it}")));
         }
         warnings
     }

@@ -42,6 +42,7 @@ impl Session<'_> {
     /// flight have finished or were cut. Fails only if replicated writes would be missed.
     pub(super) async fn hold_listener(&mut self) -> Result<(), Unknown> {
         let protector = self.protector;
+        self.state.has_stepped_aside = false;
         // An earlier attempt's settings are reused.
         let mut settings = match &self.state.restart_coverage {
             Some(coverage) => coverage.listener.clone(),
@@ -93,6 +94,15 @@ impl Session<'_> {
             }
         }
         let mut record = protector.lock_record().await?;
+        // A database that recovers after the host has given up does not show that the rules were at fault.
+        let has_stepped_aside =
+            std::mem::take(&mut self.state.has_stepped_aside) && !protector.has_given_up();
+        record.note(
+            protector
+                .control()
+                .take_refusal()
+                .then_some(Note::ClientsRefused),
+        );
         if self.state.restart_coverage.take().is_some() {
             record.collect_report().await?;
             self.persist().await?;
@@ -106,6 +116,7 @@ impl Session<'_> {
             notes: std::mem::take(&mut record.notes),
             pause: !lost.is_empty(),
             lost,
+            has_stepped_aside,
             ..DataOutcome::default()
         })
     }

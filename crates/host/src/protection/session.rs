@@ -29,8 +29,10 @@ use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::DataTask;
 use serde::de::DeserializeOwned;
 use tokio::sync::MutexGuard;
+use tokio::time::Instant;
 
 use super::Protector;
+use super::rehearsal::Observations;
 use super::state::State;
 use crate::copies::Store;
 use crate::helper::Job;
@@ -55,6 +57,7 @@ pub struct Session<'a> {
     pub(super) is_rehearsal: bool,
     /// This step verifies the data after a start.
     pub(super) is_comparison: bool,
+    pub(super) observations: Observations,
     _lock: MutexGuard<'a, ()>,
 }
 
@@ -81,6 +84,7 @@ impl<'a> Session<'a> {
             running: None,
             is_rehearsal: false,
             is_comparison: false,
+            observations: Observations::default(),
             _lock: lock,
         };
         session.publish();
@@ -211,7 +215,10 @@ impl DataHost for Session<'_> {
     }
 
     async fn count(&mut self, sampling: Sampling) -> Result<Reading, Unknown> {
-        self.count_live(sampling).await
+        let began = Instant::now();
+        let reading = self.count_live(sampling).await?;
+        self.observations.count.get_or_insert(began.elapsed());
+        Ok(reading)
     }
 
     async fn memory(&mut self) -> Result<MemoryState, Unknown> {
@@ -246,8 +253,16 @@ impl DataHost for Session<'_> {
         }
     }
 
+    async fn try_fence(&mut self) -> Result<(), Unknown> {
+        self.check_source().await
+    }
+
     async fn shut_out_clients(&mut self) -> Result<(), Unknown> {
         self.hold_listener().await
+    }
+
+    fn has_given_up(&self) -> bool {
+        self.protector.has_given_up()
     }
 
     fn fence(&mut self) -> Option<Fence> {
@@ -255,7 +270,9 @@ impl DataHost for Session<'_> {
     }
 
     async fn trial(&mut self, task: &DataTask, trial: &Trial) -> Result<TrialOutcome, Unknown> {
-        self.run_trial(task, trial, None).await
+        let outcome = self.run_trial(task, trial, None).await?;
+        self.observations.add_trial(task, trial, &outcome);
+        Ok(outcome)
     }
 
     async fn convert(

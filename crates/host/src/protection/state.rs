@@ -31,6 +31,9 @@ pub struct State {
     /// stays set after the release, until the replay has ended.
     #[serde(rename = "hold")]
     pub restart_coverage: Option<Coverage>,
+    /// This restart has started the database without the firewall rules.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_stepped_aside: bool,
     /// How recent binaries were started, with the newest last.
     pub launches: Vec<(Digest, Launch)>,
     /// The restrictions that the database's process was last seen under.

@@ -58,6 +58,11 @@ impl DataDirectory {
         self.data_dir.join("database-ca.pem")
     }
 
+    /// Returns the path of the login of the first administrator, if a plan has added that user.
+    pub fn first_administrator(&self) -> PathBuf {
+        self.data_dir.join("first-administrator.credentials")
+    }
+
     /// Returns the path of the record of logins that the database has refused.
     pub fn refused_logins(&self) -> PathBuf {
         self.data_dir.join("refused-logins.json")

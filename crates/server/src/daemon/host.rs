@@ -94,6 +94,7 @@ pub fn adapter(config: &Config) -> Result<Arc<Adapter>, Error> {
             let aegis =
                 Aegis::with_stored_trust(settings, credentials, Some(dirs.database_certificates()))
                     .map_err(Error::Adapter)?
+                    .with_first_administrator(dirs.first_administrator())
                     .with_refusals(refusals(config));
             let aegis = aegis
                 .with_inventory(database.inventory.clone())

@@ -177,8 +177,10 @@ pub fn serve(
     let probe_ip = probe_ip.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
     let switch = readiness_switch.clone();
     let record_poll = axum::middleware::map_request(move |request: axum::extract::Request| {
-        if request.uri().path() == "/ready" {
-            switch.record_unnamed_poll();
+        if request.uri().path() == "/ready"
+            && let Some(client) = request.extensions().get::<std::net::SocketAddr>()
+        {
+            switch.record_ready_request(client.ip());
         }
         std::future::ready(request)
     });

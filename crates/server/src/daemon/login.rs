@@ -109,7 +109,9 @@ pub async fn test(
 
 /// Tests the configured login. If it does not work, returns the problem and how to fix it.
 pub async fn check(config: &Config, config_path: &Path) -> Option<String> {
-    let file = config.database.credentials_file.as_deref();
+    let configured = config.database.credentials_file.as_deref();
+    let added = DataDirectory::of(config).first_administrator();
+    let file = configured.or(added.exists().then_some(&added));
     let enter_login = format!(
         "Run `{}` in a terminal to enter",
         adopt_command(config, config_path)
@@ -132,6 +134,7 @@ pub async fn check(config: &Config, config_path: &Path) -> Option<String> {
     }
     Some(match result {
         Ok(Access::Granted) => return None,
+        Ok(Access::Rejected(Rejection::NoUsers)) if configured.is_none() => return None,
         Ok(Access::LoginRequired) => format!(
             "the database requires a login, and none is configured. {enter_login} one, or set \
              database.credentials_file to a file with two lines: the user name and the password"

@@ -99,7 +99,10 @@ pub async fn secrets_and_shield_are_carried(node: &mut Node) {
 
     node.restart().await;
     assert_eq!(node.aegis().forgotten(false).await, [""; 0]);
-    node.aegis().import_secrets(&secrets).await.unwrap();
+    node.aegis()
+        .import_secrets(&secrets, || false)
+        .await
+        .unwrap();
     node.aegis().import_shield(shield, unix_ms()).await.unwrap();
     for (path, pointer, expected) in [
         ("vault/secrets/a%2Fb%20c", "/value", "hidden"),
@@ -116,7 +119,11 @@ pub async fn secrets_and_shield_are_carried(node: &mut Node) {
         node.adapter.probe_count().await.unwrap();
     }
     node.post("vault/seal", Value::Null).await;
-    let refusal = node.aegis().import_secrets(&secrets).await.unwrap_err();
+    let refusal = node
+        .aegis()
+        .import_secrets(&secrets, || false)
+        .await
+        .unwrap_err();
     assert_eq!(refusal.to_string(), "the vault is sealed");
 }
 

@@ -6,6 +6,7 @@
 //! `server/release.py` lists its versions and faults. It does not have upstream's codecs,
 //! replication, bans, expiry of keys or cold tier.
 
+mod fence;
 mod fixture;
 mod good_releases;
 mod logins;

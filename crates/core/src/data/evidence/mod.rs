@@ -158,6 +158,7 @@ mod tests {
             (None, Some("1.2.1"), false),
         ] {
             let run = TrialRun {
+                refuses_login: false,
                 version: reported.map(str::to_owned),
                 restart_ms: 0,
             };

@@ -1,5 +1,13 @@
 //! Chooses the mode of the listener, the process that owns the firewall rules.
 
+use serde::{Deserialize, Serialize};
+
+use crate::base::duration::Millis;
+
+/// How long clients wait in all. It is the timeout of Aegis's own clients.
+pub const CLIENT_WAIT: Millis = Millis::seconds(30);
+/// Linux repeats a SYN about every second up to this time, and then at 11, 19 and 35 s.
+pub const SHORT_WAIT: Millis = Millis::seconds(7);
 /// How long a dismissed listener keeps stored writes for a database that crashed outside a hold.
 const ABANDON_AFTER_MS: u64 = 600_000;
 
@@ -8,6 +16,8 @@ const ABANDON_AFTER_MS: u64 = 600_000;
 pub enum Mode {
     /// There are no rules, and the listener exits.
     Off,
+    /// There are no rules, but the listener stays and keeps its stored writes.
+    Aside,
     /// Peers reach the listener only while the database's port is closed.
     Standby,
     /// Peers always reach the listener, which stores their writes.
@@ -28,11 +38,22 @@ impl Mode {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Order {
     /// A restart is in progress, so nothing may be replayed.
-    Hold,
+    Hold(Terms),
     /// Replay, and then stand by for a crash.
     Stay,
     /// Replay, and then exit. An expired lease means the same.
     Leave,
+}
+
+/// Who is kept from the database during a hold.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Terms {
+    #[default]
+    Everyone,
+    /// Everyone but the processes in this control group, which run the unit's `ExecStop=`.
+    Except(String),
+    Peers,
+    Nobody,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -45,6 +66,8 @@ pub struct Facts {
     pub has_writes: bool,
     /// The database has just responded.
     pub is_database_up: bool,
+    /// How long the replay has been failing although the database's port is open.
+    pub stalled_ms: u64,
     /// The time since the last hold ended and the order became `Leave`.
     pub dismissed_ms: u64,
 }
@@ -53,16 +76,23 @@ pub struct Facts {
 pub const fn next_mode(mode: Mode, order: &Order, facts: Facts) -> Mode {
     match (mode, order) {
         (Mode::Off, _) => Mode::Off,
-        (_, Order::Hold) if !facts.can_fence => Mode::Diverting,
-        (Mode::Closing, Order::Hold) if facts.have_requests_ended => Mode::Fenced,
-        (Mode::Fenced, Order::Hold) => Mode::Fenced,
-        (_, Order::Hold) => Mode::Closing,
+        (_, Order::Hold(Terms::Nobody)) => Mode::Aside,
+        (_, Order::Hold(Terms::Peers)) => Mode::Diverting,
+        (_, Order::Hold(_)) if !facts.can_fence => Mode::Diverting,
+        (Mode::Closing, Order::Hold(_)) if facts.have_requests_ended => Mode::Fenced,
+        (Mode::Fenced, Order::Hold(_)) => Mode::Fenced,
+        (_, Order::Hold(_)) => Mode::Closing,
         (Mode::Standby, _) if facts.has_writes => Mode::Diverting,
         (Mode::Standby, Order::Stay) => Mode::Standby,
         (Mode::Standby, Order::Leave) => Mode::Off,
         _ if facts.is_database_up && !facts.has_writes => Mode::Standby,
         (Mode::Diverting, _) if facts.dismissed_ms >= ABANDON_AFTER_MS => Mode::Off,
-        _ => mode,
+        (Mode::Closing | Mode::Fenced, _)
+            if facts.can_fence && facts.stalled_ms < CLIENT_WAIT.0 =>
+        {
+            mode
+        }
+        _ => Mode::Diverting,
     }
 }
 
@@ -70,16 +100,17 @@ pub const fn next_mode(mode: Mode, order: &Order, facts: Facts) -> Mode {
 mod tests {
     use super::Mode::*;
     use super::Order::*;
+    use super::Terms::*;
     use super::*;
 
     #[test]
     fn mode_follows_the_order_and_the_facts() {
         for (mode, order, conditions, expected) in [
-            (Standby, Hold, "", Closing),
-            (Standby, Hold, "blocked", Diverting),
-            (Closing, Hold, "", Closing),
-            (Closing, Hold, "ended", Fenced),
-            (Fenced, Hold, "up", Fenced),
+            (Standby, Hold(Everyone), "", Closing),
+            (Standby, Hold(Everyone), "blocked", Diverting),
+            (Closing, Hold(Everyone), "", Closing),
+            (Closing, Hold(Everyone), "ended", Fenced),
+            (Fenced, Hold(Everyone), "up", Fenced),
             (Fenced, Stay, "up writes", Fenced),
             (Fenced, Stay, "up", Standby),
             (Fenced, Leave, "dismissed", Fenced),
@@ -88,7 +119,14 @@ mod tests {
             (Standby, Leave, "", Off),
             (Diverting, Leave, "writes", Diverting),
             (Diverting, Leave, "writes dismissed", Off),
-            (Off, Hold, "", Off),
+            (Fenced, Hold(Everyone), "blocked", Diverting),
+            (Fenced, Hold(Everyone), "stalled", Fenced),
+            (Fenced, Leave, "blocked", Diverting),
+            (Fenced, Stay, "stalled writes", Diverting),
+            (Fenced, Hold(Nobody), "writes", Aside),
+            (Aside, Hold(Peers), "", Diverting),
+            (Aside, Leave, "", Diverting),
+            (Off, Hold(Everyone), "", Off),
         ] {
             let has = |word| conditions.contains(word);
             let facts = Facts {
@@ -96,6 +134,7 @@ mod tests {
                 have_requests_ended: has("ended"),
                 has_writes: has("writes"),
                 is_database_up: has("up"),
+                stalled_ms: CLIENT_WAIT.0 - u64::from(!has("stalled")),
                 dismissed_ms: ABANDON_AFTER_MS - u64::from(!has("dismissed")),
             };
             let next = next_mode(mode, &order, facts);

@@ -10,7 +10,7 @@ use crate::data::host::{DataHost, Fence, Sampling};
 use crate::data::other_files::PATH_PREFIX;
 use crate::data::reading::{Reading, models_of};
 use crate::data::reasons::Finding;
-use crate::data::records::{Records, Restart, is_unbroken};
+use crate::data::records::{Records, Restart, is_same_hold};
 use crate::data::unknown::Unknown;
 use crate::data::verification::{Basis, Expected, Tolerance, Verdict, is_explained, judge};
 
@@ -101,7 +101,7 @@ fn release_broke_login(host: &mut impl DataHost, restart: &Restart, binary: Dige
     let counted = origin.reading.as_ref().filter(|_| !origin.refused_login);
     restart.is_update(binary)
         && !task.is_irreversible
-        && counted.is_some_and(|(_, then)| is_unbroken(then.as_ref(), host.fence().as_ref()))
+        && counted.is_some_and(|(_, then)| is_same_hold(then.as_ref(), host.fence().as_ref()))
 }
 
 /// Finds out what a rollback would recover, for the stored models that have shrunk. The trial
@@ -218,7 +218,7 @@ fn expected(
     fence: Option<&Fence>,
     restorable: &BTreeSet<String>,
 ) -> Vec<Expected> {
-    let basis_since = |then: &Option<Fence>| match is_unbroken(then.as_ref(), fence) {
+    let basis_since = |then: &Option<Fence>| match is_same_hold(then.as_ref(), fence) {
         true => Basis::Exact,
         false => Basis::Drained,
     };

@@ -22,6 +22,7 @@ mod restore;
 mod save;
 mod start;
 mod step;
+mod unchecked;
 mod verify;
 
 pub use self::carry::{catch_up, confirm_crash_reported, lost_in_crash};

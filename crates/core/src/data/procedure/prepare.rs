@@ -58,6 +58,7 @@ impl<H: DataHost> Step<'_, H> {
         if self.records.is_uncountable {
             return self.rehearse_uncountable(task).await;
         }
+        self.try_fence(task).await?;
         let mut facts = self.observe(task, process, Sampling::Once).await?;
         facts.stage = Stage::Rehearsal;
         let (carried, facts) = self.export_memory(facts).await?;
@@ -117,6 +118,7 @@ impl<H: DataHost> Step<'_, H> {
             return self.protect_uncountable(task).await;
         }
         let shut_out = self.host.shut_out_clients().await;
+        self.try_fence(task).await?;
         // Read before the count, so that a fence that is raised later does not vouch for it.
         let fence = self.host.fence();
         let facts = self.observe(task, process, Sampling::Settled).await?;
@@ -135,6 +137,14 @@ impl<H: DataHost> Step<'_, H> {
             is_checked: true,
             findings,
         })
+    }
+
+    /// An automatic rollback is never refused for this. Its listener then shuts no client out.
+    async fn try_fence(&mut self, task: &DataTask) -> Result<(), Unknown> {
+        match task.policy.recovery {
+            true => Ok(()),
+            false => self.host.try_fence().await,
+        }
     }
 
     /// Records `start` as the work to do once the database has stopped.

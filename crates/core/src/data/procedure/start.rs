@@ -8,7 +8,7 @@
 //! | `Undecided` | None | Decide |
 //! | `Uncheckable` | Made without data checks | Keep it |
 //! | `DiscardConfirmed` | An operator's rollback of `--back-up-data`, which discards later writes | Keep it |
-//! | `UnseenRecords` | Did not see what the stop has saved. This includes an automatic rollback of `--back-up-data`, which compares only files | Decide again |
+//! | `UnseenRecords` | Did not see what the stop has saved. This includes an automatic rollback of `--back-up-data`, which compares only files, and a rollback whose `ExecStop=` has connected | Decide again |
 //! | `NoRestore` | Replaces no file | Keep it, and check it |
 //! | `StillFenced` | Restores, and no client has written since | Keep it, and check it |
 //! | `FenceBroken` | Restores, and a client may have written since | Decide again |
@@ -26,7 +26,7 @@ use crate::data::copy::CopyId;
 use crate::data::decision::{RestoreChoice, Start, choose_restore, decide};
 use crate::data::host::{DataHost, Fence, Process, Sampling};
 use crate::data::reasons::Hold;
-use crate::data::records::{Origin, Pending, Restart, is_unbroken};
+use crate::data::records::{Origin, Pending, Restart, is_same_hold, is_unbroken};
 use crate::data::task::DataTask;
 use crate::data::unknown::Unknown;
 
@@ -65,6 +65,9 @@ struct AfterStop {
 impl Case {
     fn of(restart: &Restart, binary: Digest, now: &AfterStop) -> Self {
         let by_operator = !restart.task.policy.recovery;
+        let has_unit_connected = |it: &Pending| {
+            it.fence != now.fence && is_same_hold(it.fence.as_ref(), now.fence.as_ref())
+        };
         match restart.pending_for(binary).cloned() {
             None if !now.is_checked => Self::Unprotected,
             None if restart.last_binary() == binary => Self::SameBinary,
@@ -72,6 +75,7 @@ impl Case {
             Some(it) if !now.is_checked => Self::Uncheckable(it),
             Some(it) if it.start.restores_backup && by_operator => Self::DiscardConfirmed(it),
             Some(it) if it.start.restores_backup || now.has_unseen_records => Self::UnseenRecords,
+            Some(it) if restart.task.is_rollback && has_unit_connected(&it) => Self::UnseenRecords,
             Some(it) if it.start.restores.is_empty() => Self::NoRestore(it),
             Some(it) if is_unbroken(it.fence.as_ref(), now.fence.as_ref()) => Self::StillFenced(it),
             Some(_) => Self::FenceBroken,

@@ -21,10 +21,13 @@ pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
     if has_failed && forget_missing_copy(host).await == Ok(true) {
         result = attempt(host).await;
     }
-    match result {
-        Err(Hold::Failed(why)) => Err(Hold::NotVerified(why)),
-        verdict => verdict,
-    }
+    let hold = match result {
+        Ok(findings) => return Ok(findings),
+        Err(Hold::Failed(why)) => Hold::NotVerified(why),
+        Err(hold) => hold,
+    };
+    let unchecked = async { Step::load(host).await?.end_unchecked(&hold).await };
+    unchecked.await.ok().flatten().ok_or(hold)
 }
 
 /// Continues the restart without the origin's copy if that is gone, and returns whether it is.
@@ -128,10 +131,8 @@ impl<H: DataHost> Step<'_, H> {
         let findings = [unreported, restart.findings, verdict.findings].concat();
         records.unreported = findings.iter().filter(|it| it.is_lost()).cloned().collect();
         records.carry.lost.clear();
-        records.readable = None;
-        (records.restart, records.file_history.cleared) = (None, None);
-        records.clear_refusal(&restart.task, binary);
-        (records.writer, records.last_reading) = (Some(binary), reading);
+        records.end_restart(&restart.task, binary);
+        records.last_reading = reading;
         // Stored before any copy is deleted, because the restart refers to them.
         self.store().await?;
         let reachable = Reachable {

@@ -144,10 +144,7 @@ fn starting_database_is_probed_often_at_first() {
     harness.run_until_effect("start");
     assert_eq!(harness.host.probe_timing().0.0, 20);
     harness.run_for(3_000);
-    assert_eq!(
-        harness.host.probe_timing().0,
-        Harness::deadlines().health_interval
-    );
+    assert_eq!(harness.host.probe_timing().0.0, 75);
 }
 
 #[test]

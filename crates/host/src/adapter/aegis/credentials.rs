@@ -1,5 +1,6 @@
 //! A user name and password, and the file that holds them.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
@@ -13,6 +14,25 @@ pub struct Credentials {
 }
 
 impl Credentials {
+    /// Returns the administrator's login from the database's environment. Aegis uses it only to create
+    /// a missing user, so the password can be out of date.
+    pub fn from_environment(environment: &BTreeMap<String, String>) -> Option<Self> {
+        let variable = |name: &str| {
+            let value = environment.get(name)?;
+            // The credentials file has one line for each value.
+            (!value.is_empty() && !value.contains(['\n', '\r'])).then(|| value.clone())
+        };
+        Some(Self {
+            username: variable("AEGIS_ADMIN_USERNAME")?,
+            password: variable("AEGIS_ADMIN_PASSWORD")?,
+        })
+    }
+
+    /// Returns the text that `from_file` reads.
+    pub fn to_text(&self) -> String {
+        format!("{}\n{}\n", self.username, self.password)
+    }
+
     /// Reads a file with two lines: the user name and the password. Blank lines may follow.
     /// Whitespace around the user name is ignored, but it may be part of a password. Blocking.
     pub fn from_file(path: &Path) -> Result<Self, Error> {

@@ -150,6 +150,28 @@ impl Aegis {
         }
     }
 
+    /// Sets the file that `keep_administrator` writes.
+    pub fn with_first_administrator(self, file: PathBuf) -> Self {
+        self.login.follow_first_administrator(file);
+        self
+    }
+
+    /// Stores the login in a server's environment, to try it after the configured one.
+    pub(crate) async fn keep_administrator(
+        &self,
+        environment: &BTreeMap<String, String>,
+    ) -> Result<(), crate::storage::files::Error> {
+        match Credentials::from_environment(environment) {
+            Some(login) => self.login.keep_first_administrator(login).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the `host:port` of the local server.
+    pub fn address(&self) -> &str {
+        &self.settings.address
+    }
+
     /// Sets where the logins that the local server refuses are recorded.
     pub fn with_refusals(self, refusals: Refusals) -> Self {
         self.login.set_refusals(refusals);

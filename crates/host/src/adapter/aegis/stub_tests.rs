@@ -28,7 +28,7 @@ struct Behavior {
 }
 
 impl Behavior {
-    fn respond(&mut self, path: &str, body: &Value) -> (u16, Value) {
+    fn respond(&mut self, path: &str, body: &Value, has_token: bool) -> (u16, Value) {
         match (self.interruptions.pop(), path) {
             (Some(response), _) => response,
             (_, "/api/v1/auth/login") if body["password"] == self.password => {
@@ -38,6 +38,7 @@ impl Behavior {
                 self.failed_logins += 1;
                 (401, Value::Null)
             }
+            _ if !has_token => (401, Value::Null),
             (_, "/api/v1/timeseries/query") => {
                 self.queries += 1;
                 let range =
@@ -71,11 +72,17 @@ impl Stub {
             ..Behavior::default()
         }));
         let shared = behavior.clone();
-        let routes = Router::new().fallback(move |uri: Uri, body: Bytes| {
-            let body = serde_json::from_slice(&body).unwrap_or_default();
-            let (status, body) = shared.lock().unwrap().respond(uri.path(), &body);
-            std::future::ready((StatusCode::from_u16(status).unwrap(), Json(body)))
-        });
+        let routes = Router::new().fallback(
+            move |uri: Uri, headers: axum::http::HeaderMap, body: Bytes| {
+                let body = serde_json::from_slice(&body).unwrap_or_default();
+                let (status, body) = shared.lock().unwrap().respond(
+                    uri.path(),
+                    &body,
+                    headers.contains_key("authorization"),
+                );
+                std::future::ready((StatusCode::from_u16(status).unwrap(), Json(body)))
+            },
+        );
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         Self {
             behavior,

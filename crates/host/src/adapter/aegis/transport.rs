@@ -103,7 +103,27 @@ impl Aegis {
     ) -> Result<Response, Error> {
         let mut rejected: Option<Secret> = None;
         loop {
-            let token = self.login.token(endpoint, rejected.as_ref()).await?;
+            let token = match self.login.token(endpoint, rejected.as_ref()).await {
+                // A server without users refuses every login, and needs none.
+                Err(refusal @ Error::LoginRefused { status: 401, .. }) => {
+                    let response = endpoint.send(&method, path, &customize).await?;
+                    let status = response.status();
+                    let is_denied =
+                        matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+                    // A missing route needs no login on any server.
+                    if status != StatusCode::NOT_FOUND
+                        && self.login.note_anonymous_access(endpoint, !is_denied)
+                    {
+                        continue;
+                    }
+                    return if is_denied {
+                        Err(refusal)
+                    } else {
+                        Ok(response)
+                    };
+                }
+                token => token?,
+            };
             let authorize = |request| match &token {
                 Some(token) => customize(request).bearer_auth(token.reveal()),
                 None => customize(request),

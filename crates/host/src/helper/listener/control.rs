@@ -12,9 +12,13 @@
 //! | `lease` | daemon | Touched every second. If it expires, the listener replays and exits |
 //! | `release` | daemon | The replay may start. Without it, the listener is held |
 //! | `standby` | daemon | The listener is wanted: it stays after the replay. Without it, it is dismissed |
+//! | `terms` | daemon | The hold's `Terms`, unless they are the default |
+//! | `terms-in-effect` | listener | The terms that its rules follow |
+//! | `given-up` | daemon | The restart makes no progress, so clients are refused |
 //!
-//! A listener of an earlier release may be running. It knows no `standby`, `listener`, `cut` or
-//! `unfenced`. Files that describe a running process are not synced.
+//! A listener of an earlier release may be running. That of 0.4.0 ignores the last three files. An
+//! older one also knows no `standby`, `listener`, `cut` or `unfenced`. Files that describe a running
+//! process are not synced.
 
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
@@ -22,7 +26,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use aegis_updates_core::data::fence::Order;
+use aegis_updates_core::data::fence::{Order, Terms};
 use aegis_updates_core::data::host::Fence;
 use aegis_updates_core::data::replication::Report;
 use aegis_updates_core::data::unknown::Unknown;
@@ -54,8 +58,10 @@ impl Flag {
     pub const MARKER_V6: Self = Self("marker.v6");
     /// The fence cut a request.
     pub const CUT: Self = Self("cut");
-    /// The hold has no fence, because a request could not be cut.
+    /// The hold has no fence, because a request could not be cut or clients are not shut out.
     pub const UNFENCED: Self = Self("unfenced");
+    /// Clients that were waiting have been refused.
+    pub const REFUSED: Self = Self("refused");
     /// The listener did not run for a while. This is part of the report.
     pub const PAUSED: Self = Self("paused");
 }
@@ -85,7 +91,64 @@ impl Control {
     /// Removes the `release` file, so that the listener stores writes and does not replay them.
     pub fn hold(&self) -> Result<(), Unknown> {
         self.renew_lease()?;
+        self.set_terms(&Terms::Everyone)?;
         files::remove_durably(&self.directory.join("release")).map_err(failed)
+    }
+
+    pub fn set_terms(&self, terms: &Terms) -> Result<(), Unknown> {
+        self.write_terms("terms", terms).map_err(failed)
+    }
+
+    pub fn terms(&self) -> Terms {
+        self.read_terms("terms")
+    }
+
+    pub(super) fn confirm_terms(&self, terms: &Terms) -> Result<(), Error> {
+        self.write_terms("terms-in-effect", terms)
+    }
+
+    pub fn terms_in_effect(&self) -> Terms {
+        self.read_terms("terms-in-effect")
+    }
+
+    fn read_terms(&self, name: &str) -> Terms {
+        let text = fs::read_link(self.directory.join(name)).unwrap_or_default();
+        serde_json::from_str(&text.to_string_lossy()).unwrap_or_default()
+    }
+
+    /// A short symbolic link needs no free block.
+    fn write_terms(&self, name: &str, terms: &Terms) -> Result<(), Error> {
+        if *terms == Terms::default() {
+            return self.remove(name);
+        }
+        let path = self.directory.join(name);
+        let temporary = path.with_extension("new");
+        let _ = fs::remove_file(&temporary);
+        std::os::unix::fs::symlink(serde_json::json!(terms).to_string(), &temporary)
+            .and_then(|()| fs::rename(&temporary, &path))
+            .map_err(io_context("write", &path))
+    }
+
+    /// If this fails, clients wait for their whole time.
+    pub fn set_given_up(&self, has_given_up: bool) {
+        let _ = self.set_file("given-up", has_given_up && self.directory.exists());
+    }
+
+    pub(super) fn has_given_up(&self) -> bool {
+        self.directory.join("given-up").exists()
+    }
+
+    /// Returns whether waiting clients were refused since the last call.
+    pub fn take_refusal(&self) -> bool {
+        self.has(Flag::REFUSED) && self.set(Flag::REFUSED, false).is_ok()
+    }
+
+    /// Whether a hold keeps clients from connecting, with or without a fence.
+    pub fn shuts_clients_out(&self) -> bool {
+        (self.has(Flag::MARKER) || self.has(Flag::MARKER_V6))
+            && !self.is_released()
+            && self.is_intercepting_writes()
+            && matches!(self.terms_in_effect(), Terms::Everyone | Terms::Except(_))
     }
 
     /// Allows the listener to start the replay.
@@ -116,7 +179,7 @@ impl Control {
 
     pub(super) fn order(&self) -> Order {
         match self.is_released() {
-            false => Order::Hold,
+            false => Order::Hold(self.terms()),
             true if self.directory.join("standby").exists() => Order::Stay,
             true => Order::Leave,
         }
@@ -160,12 +223,14 @@ impl Control {
         }
     }
 
-    /// Starts this listener's fence with the given number.
-    pub fn raise_fence(&self, number: u64) -> Result<(), Error> {
+    /// Starts this listener's fence with the given number, through which `admitted` packets have passed.
+    pub fn raise_fence(&self, number: u64, admitted: u64) -> Result<(), Error> {
         let listener = ProcessIdentity::from_pid(std::process::id());
         let path = self.directory.join("fence");
+        let mut text = serde_json::json!([listener, number]).to_string();
+        text.extend((admitted > 0).then(|| format!("{}{admitted}", Fence::ADMITTED)));
         // A partial file does not parse, so it is no fence.
-        let written = fs::write(&path, serde_json::json!([listener, number]).to_string());
+        let written = fs::write(&path, text);
         written.or_else(|_| self.set(Flag::UNFENCED, true))
     }
 
@@ -178,9 +243,10 @@ impl Control {
 
     /// Returns the fence, if the listener that raised it is still running.
     pub fn fence(&self) -> Option<Fence> {
-        let text = fs::read_to_string(self.directory.join("fence")).ok()?;
-        let (listener, _number): (ProcessIdentity, u64) = serde_json::from_str(&text).ok()?;
-        (listener.is_running() && self.is_running()).then_some(Fence(text))
+        let fence = Fence(fs::read_to_string(self.directory.join("fence")).ok()?);
+        let (listener, _number): (ProcessIdentity, u64) =
+            serde_json::from_str(fence.hold()).ok()?;
+        (listener.is_running() && self.is_running()).then_some(fence)
     }
 
     /// Whether the fence cut a request that the database was not seen to finish.
@@ -212,7 +278,8 @@ impl Control {
 
     /// Whether the listener has done all that it can to keep writes from the database.
     pub fn is_holding(&self, refuses_clients: bool) -> bool {
-        self.is_intercepting_writes()
+        self.terms_in_effect() == Terms::Everyone
+            && self.is_intercepting_writes()
             && (!refuses_clients || self.fence().is_some() || self.has(Flag::UNFENCED))
     }
 
@@ -301,7 +368,7 @@ impl Control {
         touched.map(drop).map_err(io_context("write", &path))
     }
 
-    fn remove(&self, name: &str) -> Result<(), Error> {
+    pub(super) fn remove(&self, name: &str) -> Result<(), Error> {
         let path = self.directory.join(name);
         match fs::remove_file(&path).map_err(io_context("remove", &path)) {
             Err(error) if !error.is_not_found() => Err(error),

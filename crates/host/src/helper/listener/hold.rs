@@ -1,6 +1,6 @@
 //! Raises the fence of one hold, and shows it to the daemon.
 
-use aegis_updates_core::data::fence::Mode;
+use aegis_updates_core::data::fence::{Mode, Order, Terms};
 use anyhow::Result;
 use tokio::time::{Duration, timeout};
 
@@ -11,9 +11,10 @@ use super::control::Flag;
 /// Lasts from the daemon's order until the listener is released and the database is up.
 pub struct Hold<'a> {
     listener: &'a Listener,
-    /// Lets the daemon tell this fence from an earlier one.
-    number: u64,
     stage: Stage<'a>,
+    /// The terms that were last applied, or tried.
+    terms: Terms,
+    is_admitting: bool,
 }
 
 enum Stage<'a> {
@@ -21,14 +22,20 @@ enum Stage<'a> {
     RequestsEnded(Clients<'a>),
     /// A request could not be cut. It must be able to finish, or the database would never exit.
     RequestLeft,
-    Raised,
+    Raised {
+        /// Lets the daemon tell this fence from an earlier one.
+        number: u64,
+        /// The table's count of admitted packets at that time.
+        admitted: u64,
+    },
 }
 
 impl<'a> Hold<'a> {
-    pub const fn new(listener: &'a Listener, number: u64) -> Self {
+    pub const fn new(listener: &'a Listener) -> Self {
         Self {
             listener,
-            number,
+            terms: Terms::Everyone,
+            is_admitting: false,
             stage: Stage::Open,
         }
     }
@@ -38,22 +45,66 @@ impl<'a> Hold<'a> {
     }
 
     /// Does the work that is due in `mode`.
-    pub async fn advance(&mut self, mode: Mode) -> Result<()> {
+    pub async fn advance(&mut self, mode: Mode, order: &Order) -> Result<()> {
+        let terms = match order {
+            Order::Hold(terms) => Some(terms),
+            Order::Stay | Order::Leave => None,
+        };
         let control = &self.listener.control;
         self.stage = match (std::mem::replace(&mut self.stage, Stage::Open), mode) {
-            (Stage::Open, Mode::Closing | Mode::Fenced) => self.end_requests().await?,
+            _ if !mode.shuts_clients_out() => {
+                control.set(Flag::UNFENCED, terms.is_some())?;
+                Stage::Open
+            }
+            (Stage::Open, _) => self.end_requests().await?,
             (Stage::RequestsEnded(mut clients), Mode::Fenced) => {
                 // A handshake may have completed since. If this fails, `settle` still reports the request.
                 let _ = clients.disconnect(Duration::ZERO).await;
                 // Aegis finishes a statement whose client is gone. The fence only excludes new requests,
                 // so it is raised anyway. `CUT` comes first, so that the fence never appears without it.
                 control.set(Flag::CUT, clients.settle().await)?;
-                control.raise_fence(self.number)?;
-                Stage::Raised
+                let mut state = self.listener.state.lock().await;
+                state.fences += 1;
+                let (number, admitted) = (state.fences, state.admitted);
+                if !self.is_admitting {
+                    control.raise_fence(number, 0)?;
+                }
+                Stage::Raised { number, admitted }
             }
             (stage, _) => stage,
         };
-        Ok(())
+        self.apply(terms.unwrap_or(&Terms::Everyone)).await
+    }
+
+    /// Admits a control group or ends that, and confirms the terms. There is no fence meanwhile.
+    async fn apply(&mut self, terms: &Terms) -> Result<()> {
+        if self.terms == *terms {
+            return Ok(());
+        }
+        let (control, mut state) = (&self.listener.control, self.listener.state.lock().await);
+        let earlier = std::mem::replace(&mut self.terms, terms.clone());
+        if std::mem::take(&mut self.is_admitting) {
+            state.admitted = state.rules.end_admission().await?;
+        }
+        if let Terms::Except(group) = terms {
+            control.remove("fence")?;
+            self.is_admitting = state.rules.admit(group).await.is_ok();
+            if self.is_admitting {
+                // If this fails, the daemon withdraws the terms.
+                let _ = control.confirm_terms(terms);
+            }
+            return Ok(());
+        }
+        if let (Terms::Except(_), &Stage::Raised { number, admitted }) = (earlier, &self.stage) {
+            control.raise_fence(number, state.admitted - admitted)?;
+        }
+        Ok(control.confirm_terms(terms)?)
+    }
+
+    pub async fn end(mut self) -> Result<()> {
+        self.stage = Stage::Open;
+        self.apply(&Terms::Everyone).await?;
+        Ok(self.listener.control.lower_fence()?)
     }
 
     async fn end_requests(&self) -> Result<Stage<'a>> {

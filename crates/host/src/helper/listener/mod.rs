@@ -23,6 +23,7 @@ mod peers;
 mod queue;
 mod replay;
 mod rules;
+mod source;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -36,7 +37,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::data::fence::{Facts, Mode, Order, next_mode};
+use aegis_updates_core::data::fence::{Facts, Mode, Order, Terms, next_mode};
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Semaphore};
@@ -51,11 +52,11 @@ use self::lease::Lease;
 use self::queue::Queue;
 use self::rules::Rules;
 pub use self::rules::probe;
+pub use self::source::{Obstacle, try_source};
 use self::state::State;
 use self::upstream::Upstream;
 
-/// How long clients wait for the database. They are then refused, so that a proxy fails over.
-const CLIENT_WAIT: Duration = Duration::from_secs(10);
+const SOURCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The most disk space that stored writes may use. Further writes are refused.
@@ -103,6 +104,9 @@ struct Listener {
     upstream: Upstream,
     /// Limits the clients' requests that wait in this process.
     waiting_slots: Semaphore,
+    /// Their writes queue up for this lock, and so leave in order of arrival. It holds the time at
+    /// which the first in line last had to wait.
+    turn: Mutex<Instant>,
     state: Mutex<State>,
     connections: TaskTracker,
     /// The writes that this process is passing on. A fence must wait for them.
@@ -130,6 +134,7 @@ pub async fn run(settings: Settings, directory: &Path) -> Result<()> {
 async fn listen(settings: Settings, control: &Control, connections: TaskTracker) -> Result<()> {
     // A listener that was killed may have left these behind.
     control.lower_fence()?;
+    control.confirm_terms(&Terms::Everyone)?;
     control.set(Flag::OPEN, false)?;
     if settings.refuses_clients && settings.database.is_ipv6() {
         rules::add_ipv6_source().await?;
@@ -147,6 +152,8 @@ async fn listen(settings: Settings, control: &Control, connections: TaskTracker)
         rules,
         queue: Some(queue),
         is_overtaking: false,
+        fences: 0,
+        admitted: 0,
     };
     state.rules.set(Mode::Standby).await?;
     control.announce()?;
@@ -165,6 +172,7 @@ async fn listen(settings: Settings, control: &Control, connections: TaskTracker)
         control: control.clone(),
         lease,
         waiting_slots,
+        turn: Mutex::new(Instant::now()),
         state: Mutex::new(state),
         connections,
         forwarded_writes: TaskTracker::new(),
@@ -178,6 +186,7 @@ async fn listen(settings: Settings, control: &Control, connections: TaskTracker)
     tokio::select! {
         result = listener.follow_daemon() => result?,
         result = listener.expire_client_wait() => result?,
+        result = listener.watch_source() => result?,
         _ = nft.wait() => bail!("nft exited, which removed its rules"),
     }
     let _ = nft.kill().await;
@@ -187,22 +196,31 @@ async fn listen(settings: Settings, control: &Control, connections: TaskTracker)
 impl Listener {
     /// The main loop. Returns once the mode is `Off`.
     async fn follow_daemon(&self) -> Result<()> {
-        let (mut hold, mut holds, mut wanted_at) = (None, 0, Instant::now());
+        let mut hold: Option<Hold> = None;
+        let (mut wanted_at, mut progressed_at) = (Instant::now(), Instant::now());
         loop {
             let mode = self.state.lock().await.rules.mode();
             let may_replay = mode != Mode::Standby && self.lease.is_released();
             // The release is read again, because a new hold may have begun during the probe.
             let mut is_up = may_replay && self.is_database_up().await && self.lease.is_released();
             if is_up {
-                hold = None;
-                self.control.lower_fence()?;
-                is_up = self.replay().await?;
+                if let Some(hold) = hold.take() {
+                    hold.end().await?;
+                }
+                is_up = self.replay(&mut progressed_at).await?;
+            }
+            // A fence around a closed port costs nothing, and lets a rollback restore the copy.
+            if !may_replay
+                || source::accepting_socket(self.settings.database)
+                    .await
+                    .is_none()
+            {
+                progressed_at = Instant::now();
             }
             let mut state = self.state.lock().await;
             let order = self.lease.order();
-            if order == Order::Hold && hold.is_none() {
-                holds += 1;
-                hold = Some(Hold::new(self, holds));
+            if matches!(order, Order::Hold(_)) && hold.is_none() {
+                hold = Some(Hold::new(self));
                 // A stalled replay may have let writes pass, but none may during a hold.
                 state.is_overtaking = false;
             }
@@ -210,10 +228,11 @@ impl Listener {
                 wanted_at = Instant::now();
             }
             let facts = Facts {
-                can_fence: self.settings.refuses_clients,
+                can_fence: self.upstream.is_fenced(),
                 have_requests_ended: hold.as_ref().is_some_and(Hold::have_requests_ended),
                 has_writes: state.has_writes(),
                 is_database_up: is_up,
+                stalled_ms: progressed_at.elapsed().as_millis() as u64,
                 dismissed_ms: wanted_at.elapsed().as_millis() as u64,
             };
             let next = next_mode(state.rules.mode(), &order, facts);
@@ -222,7 +241,7 @@ impl Listener {
             }
             drop(state);
             if let Some(hold) = &mut hold {
-                hold.advance(next).await?;
+                hold.advance(next, &order).await?;
             }
             match next {
                 Mode::Off => return Ok(()),
@@ -233,14 +252,41 @@ impl Listener {
         }
     }
 
-    /// Drives the timed transition within `Closing` and `Fenced`: new clients first wait, and after
-    /// `CLIENT_WAIT` they are refused. It runs beside the main loop, so a slow step cannot delay it.
+    /// Refuses waiting clients once their time is up or the daemon has given up. It runs beside the main
+    /// loop, so a slow step cannot delay it.
     async fn expire_client_wait(&self) -> Result<()> {
         loop {
             sleep(RETRY_PAUSE).await;
             let rules = &mut self.state.lock().await.rules;
-            // `set` keeps the mode, and replaces the waiting rule with a refusal once that is due.
+            let were_waiting = rules.makes_clients_wait();
+            rules.has_given_up = self.control.has_given_up();
             rules.set(rules.mode()).await?;
+            if were_waiting && !rules.makes_clients_wait() {
+                let _ = self.control.set(Flag::REFUSED, true);
+            }
+        }
+    }
+
+    /// Shuts no client out while the firewall blocks only the daemon's exempt address. The daemon
+    /// could not verify the database, so that fence would never end.
+    async fn watch_source(&self) -> Result<()> {
+        let database = self.settings.database;
+        loop {
+            // A daemon that has given up reviews its fence, which may be guarding damaged data.
+            let is_reviewed = self.control.has_given_up()
+                && self.control.shuts_clients_out()
+                && !self.lease.is_released();
+            if self.settings.refuses_clients
+                && !is_reviewed
+                && let Some(result) = try_source(database).await
+                && result.is_ok() != self.upstream.is_fenced()
+                && (result.is_ok() || self.upstream.accepts_usual_source().await)
+            {
+                self.control
+                    .set_marker(result.is_ok().then_some(database))?;
+                self.upstream.set_fenced(result.is_ok());
+            }
+            sleep(SOURCE_CHECK_INTERVAL).await;
         }
     }
 }

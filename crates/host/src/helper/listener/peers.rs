@@ -1,12 +1,12 @@
 //! Serves the diverted connections. It stores replicated writes, makes clients' requests wait, and
-//! forwards health checks and heartbeats at once, so that they see the real state of the database.
+//! forwards heartbeats and the daemons' probes at once, so that they see the real state of the database.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::data::fence::{Facts, Mode, Order, next_mode};
+use aegis_updates_core::data::fence::{CLIENT_WAIT, Facts, Mode, Order, next_mode};
 use axum::body::{Body, Bytes, to_bytes};
 use axum::http::{Method, Request, Response, StatusCode, header};
 use axum::response::IntoResponse;
@@ -21,11 +21,11 @@ use tokio::time::{sleep, timeout};
 
 use super::upstream::{Delivery, NoResponse, QUERY_PATH, REPLICATED_HEADER, own_socket};
 use super::waiting::{self, Connection};
-use super::{CLIENT_WAIT, Listener, POLL_INTERVAL, Settings};
+use super::{Listener, POLL_INTERVAL, Settings};
 
 /// The Aegis database accepts request bodies of up to 10 MB.
 const BODY_MAX: usize = 10 << 20;
-const CONNECTION_TIMEOUT: Duration = CLIENT_WAIT.saturating_add(Duration::from_secs(30));
+const CONNECTION_TIMEOUT: Duration = Duration::from_millis(CLIENT_WAIT.0 + 30_000);
 const BACKLOG: u32 = 1024;
 
 /// Opens a transparent socket for each address family in which a peer can reach the database.
@@ -88,6 +88,12 @@ async fn respond(
     let (method, path) = (request.method(), request.uri().path());
     let is_read = method.is_safe();
     let is_probe = path == "/health" || path.starts_with("/api/v1/cluster/");
+    let agent = request.headers().get(header::USER_AGENT);
+    let is_daemon = agent.is_some_and(|it| it.as_bytes().starts_with(b"aegis-updates/"));
+    // Unlike a closed connection, a 503 makes `curl --retry` try again.
+    if path == "/health" && !is_daemon && !waiting::await_port(listener, connection).await {
+        return Ok(reply(unavailable));
+    }
     // If the database stays down, a read fails at once, because a proxy can repeat it elsewhere.
     if is_probe || (is_read && !listener.state.lock().await.rules.makes_clients_wait()) {
         return listener.upstream.send(request).await;
@@ -95,12 +101,11 @@ async fn respond(
     // A client may share a peer's address.
     let is_query = method == Method::POST && path == QUERY_PATH;
     if !is_query || !request.headers().contains_key(REPLICATED_HEADER) {
-        let Some(token) = waiting::admit(listener, connection).await else {
-            return Ok(reply(unavailable));
-        };
-        let _writing = (!is_read).then_some(token);
-        let request = request.map(|body| connection.guard(body));
-        return listener.upstream.send(request).await;
+        let send = listener
+            .upstream
+            .send(request.map(|body| connection.guard(body)));
+        let response = waiting::deliver(listener, connection, !is_read, send).await;
+        return response.unwrap_or_else(|| Ok(reply(unavailable)));
     }
     let (parts, body) = request.into_parts();
     let Ok(statement) = to_bytes(body, BODY_MAX).await else {

@@ -39,7 +39,7 @@ impl Listener {
     }
 
     /// Delivers writes until none is left or the listener is held. Returns false if the database fails.
-    pub(super) async fn replay(&self) -> Result<bool> {
+    pub(super) async fn replay(&self, progressed_at: &mut Instant) -> Result<bool> {
         // Only an unbroken replay can stall. A 429 or 503 ends this one, and is no reason to give up the
         // order of the writes: `Upstream::replay_source` handles a rate limit.
         let mut progress = Progress(None);
@@ -66,6 +66,7 @@ impl Listener {
             if !matches!(delivery, Delivery::Applied | Delivery::Rejected) {
                 return Ok(false);
             }
+            *progressed_at = Instant::now();
         }
     }
 }

@@ -13,30 +13,36 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use aegis_updates_core::data::fence::Mode;
+use aegis_updates_core::data::fence::{CLIENT_WAIT, Mode};
 use aegis_updates_core::data::unknown::Unknown;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::unix::pipe;
 use tokio::process::{Child, ChildStdin};
 use tokio::time::{Instant, timeout};
 
-use super::{CLIENT_WAIT, OWN_MARK, Settings};
+use super::{OWN_MARK, Settings};
 use crate::adapter::{FENCE_SOURCE_V6, fence_source};
 use crate::helper::tools::{run_ip, run_tool, tool_command};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+/// How deep in the hierarchy a unit's control group can be admitted.
+const GROUP_LEVELS: u32 = 12;
 const SYN: &str = "tcp flags & (syn | ack) == syn";
 
 /// An installed table. Dropping it removes the table.
 pub struct Rules {
     table: Table,
     mode: Mode,
-    /// Set while new connections of clients wait.
-    waiting_since: Option<Instant>,
+    /// When clients were first shut out.
+    shut_since: Option<Instant>,
+    is_waiting: bool,
+    /// The daemon has given up, so clients do not wait.
+    pub has_given_up: bool,
     commands: ChildStdin,
     output: Lines<BufReader<pipe::Receiver>>,
 }
@@ -92,7 +98,9 @@ impl Rules {
         let mut rules = Self {
             table: Table::new(settings.clone(), targets),
             mode: Mode::Off,
-            waiting_since: None,
+            shut_since: None,
+            is_waiting: false,
+            has_given_up: false,
             commands: nft.stdin.take().context("nft has no input")?,
             output: BufReader::new(reader).lines(),
         };
@@ -105,41 +113,79 @@ impl Rules {
     }
 
     pub const fn makes_clients_wait(&self) -> bool {
-        self.waiting_since.is_some()
+        self.is_waiting
     }
 
     /// Replaces the rules atomically, and returns once the new ones are in effect. Setting the same
     /// mode again ends a wait that has lasted `CLIENT_WAIT`.
     pub async fn set(&mut self, mode: Mode) -> Result<()> {
-        let waiting_since = if !mode.shuts_clients_out() {
-            None
-        } else if mode == self.mode {
-            self.waiting_since.filter(|at| at.elapsed() < CLIENT_WAIT)
-        } else {
-            // The wait begins again with the fence, so a slow request leaves others the whole time.
-            self.table.settings.clients_wait.then(Instant::now)
-        };
-        if (mode, waiting_since) != (self.mode, self.waiting_since) {
+        let since = self.shut_since.unwrap_or_else(Instant::now);
+        self.shut_since = mode.shuts_clients_out().then_some(since);
+        let is_waiting = mode.shuts_clients_out()
+            && self.table.settings.clients_wait
+            && !self.has_given_up
+            && since.elapsed() < CLIENT_WAIT.as_duration();
+        if (mode, is_waiting) != (self.mode, self.is_waiting) {
             let flush = ["prerouting", "input"]
                 .map(|chain| format!("flush chain {} {chain}", self.table.name));
-            let rules = self.table.rules(mode, waiting_since.is_some());
+            let rules = self.table.rules(mode, is_waiting);
             self.commit([flush.to_vec(), rules].concat()).await?;
-            (self.mode, self.waiting_since) = (mode, waiting_since);
+            (self.mode, self.is_waiting) = (mode, is_waiting);
         }
         Ok(())
     }
 
-    /// Runs one transaction. `nft` prints nothing on success, so a `describe` marks the end.
-    async fn commit(&mut self, commands: Vec<String>) -> Result<()> {
+    /// Exempts the processes of a control group from the rules, by giving their packets the mark.
+    pub async fn admit(&mut self, group: &str) -> Result<()> {
+        ensure!(!group.contains(['"', '\n']), "invalid control group");
+        // `nft` resolves the path under /sys/fs/cgroup, where a hybrid system has version 1.
+        let is_hybrid = Path::new("/sys/fs/cgroup/unified").exists();
+        let path = format!("{}{group}", if is_hybrid { "unified" } else { "." });
+        let (name, destination) = (&self.table.name, self.table.destination());
+        let mut commands = vec![
+            format!("add chain {name} output {{ type filter hook output priority 0; }}"),
+            format!("add counter {name} admitted"),
+        ];
+        // In a container, the group's level depends on the kernel's version.
+        commands.extend((1..=GROUP_LEVELS).map(|level| {
+            format!(
+                "add rule {name} output {destination} socket cgroupv2 level {level} \"{path}\" \
+                 counter name admitted meta mark set {OWN_MARK}"
+            )
+        }));
+        self.commit(commands).await.map(drop)
+    }
+
+    /// Undoes `admit`, and returns how many packets this table has ever admitted.
+    pub async fn end_admission(&mut self) -> Result<u64> {
+        let name = self.table.name.clone();
+        self.commit(vec![format!("flush chain {name} output")])
+            .await?;
+        let output = self
+            .commit(vec![format!("list counter {name} admitted")])
+            .await?;
+        let count = output
+            .split_whitespace()
+            .skip_while(|it| *it != "packets")
+            .nth(1);
+        count
+            .and_then(|it| it.parse().ok())
+            .context("nft has not listed its counter")
+    }
+
+    /// Runs one transaction, and returns its output. That is usually empty, so a `describe` marks the end.
+    async fn commit(&mut self, commands: Vec<String>) -> Result<String> {
         let exchange = async {
             let input = commands.join("; ") + "\ndescribe meta mark\n";
             self.commands.write_all(input.as_bytes()).await?;
-            let mut error = None;
+            let (mut output, mut error) = (String::new(), None);
             while let Some(line) = self.output.next_line().await? {
                 if line.contains("datatype mark") {
-                    return error.map_or(Ok(()), Err);
+                    return error.map_or(Ok(output), Err);
                 } else if line.contains("Error") {
                     error.get_or_insert(io::Error::other(line));
+                } else {
+                    output.extend([&line, "\n"]);
                 }
             }
             Err(error.unwrap_or_else(|| io::Error::other("it has exited")))
@@ -175,13 +221,17 @@ impl Table {
         ]
     }
 
-    fn rules(&self, mode: Mode, clients_wait: bool) -> Vec<String> {
+    fn destination(&self) -> String {
         let Settings { database, bind, .. } = self.settings;
         let port = database.port();
-        let destination = match bind.is_unspecified() {
+        match bind.is_unspecified() {
             true => format!("tcp dport {port} fib daddr type local"),
             false => format!("{} daddr {bind} tcp dport {port}", family(bind)),
-        };
+        }
+    }
+
+    fn rules(&self, mode: Mode, clients_wait: bool) -> Vec<String> {
+        let (database, destination) = (self.settings.database, self.destination());
         let (family, source) = (family(database.ip()), fence_source(database.ip()));
         let mut commands = Vec::new();
         for (chain, rules) in [
@@ -201,7 +251,7 @@ impl Table {
     }
 
     fn diversion(&self, mode: Mode) -> Vec<String> {
-        if mode == Mode::Off || self.targets.is_empty() {
+        if matches!(mode, Mode::Off | Mode::Aside) || self.targets.is_empty() {
             return Vec::new();
         }
         let mut rules = Vec::new();
@@ -220,7 +270,7 @@ impl Table {
 
     fn refusal(&self, mode: Mode, clients_wait: bool) -> Vec<String> {
         let refuse = match mode {
-            Mode::Off | Mode::Standby | Mode::Diverting => return Vec::new(),
+            Mode::Off | Mode::Aside | Mode::Standby | Mode::Diverting => return Vec::new(),
             Mode::Closing => format!("{SYN} goto refuse"),
             Mode::Fenced => "goto refuse".to_owned(),
         };

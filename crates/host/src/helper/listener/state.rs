@@ -18,6 +18,10 @@ pub struct State {
     pub queue: Option<Queue>,
     /// New replicated writes go straight to the database, although the queue is not empty.
     pub is_overtaking: bool,
+    /// How many fences this listener has raised.
+    pub fences: u64,
+    /// The last result of `Rules::end_admission`.
+    pub admitted: u64,
 }
 
 impl State {
@@ -27,6 +31,10 @@ impl State {
 
     /// Enters a mode that `next_mode` has chosen, unless a new hold has outdated that choice.
     pub async fn enter(&mut self, mode: Mode, lease: &Lease) -> Result<()> {
+        if self.rules.mode().shuts_clients_out() != mode.shuts_clients_out() {
+            self.control.lower_fence()?;
+        }
+        self.rules.has_given_up = self.control.has_given_up();
         match mode {
             Mode::Off => {
                 block_in_place(|| self.queue.take().map_or(Ok(()), Queue::abandon))?;
@@ -41,7 +49,7 @@ impl State {
                 (self.queue, self.is_overtaking) = (None, false);
                 Ok(self.control.set(Flag::OPEN, true)?)
             }
-            Mode::Diverting | Mode::Closing | Mode::Fenced => {
+            Mode::Aside | Mode::Diverting | Mode::Closing | Mode::Fenced => {
                 self.control.set(Flag::OPEN, false)?;
                 if self.queue.is_none() {
                     let open = || Queue::open(self.control.clone(), STORE_BYTES_MAX);

@@ -3,7 +3,7 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
@@ -32,7 +32,7 @@ const RESPONSE_MAX: usize = 1 << 20;
 pub(crate) struct Upstream {
     database: SocketAddr,
     /// Connections come from `fence_source`, so that they are not cut with those of clients.
-    is_fenced: bool,
+    is_fenced: AtomicBool,
     /// How often a replay has met the rate limit. It wraps around.
     rate_limits: AtomicU8,
 }
@@ -59,9 +59,22 @@ impl Upstream {
     pub(crate) const fn new(settings: &Settings) -> Self {
         Self {
             database: settings.database,
-            is_fenced: settings.refuses_clients,
+            is_fenced: AtomicBool::new(settings.refuses_clients),
             rate_limits: AtomicU8::new(0),
         }
+    }
+
+    pub(crate) fn is_fenced(&self) -> bool {
+        self.is_fenced.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_fenced(&self, is_fenced: bool) {
+        self.is_fenced.store(is_fenced, Ordering::Relaxed);
+    }
+
+    pub(crate) async fn accepts_usual_source(&self) -> bool {
+        let connect = async { own_socket(self.database.ip())?.connect(self.database).await };
+        matches!(timeout(HEALTH_TIMEOUT, connect).await, Ok(Ok(_)))
     }
 
     pub(crate) async fn is_healthy(&self) -> bool {
@@ -156,7 +169,7 @@ impl Upstream {
 
     async fn connect(&self, source: IpAddr) -> io::Result<TcpStream> {
         let socket = own_socket(self.database.ip())?;
-        if self.is_fenced {
+        if self.is_fenced() {
             socket.bind((source, 0).into())?;
         }
         socket.connect(self.database).await

@@ -5,20 +5,29 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::time::Duration;
 
-use aegis_updates_core::data::fence::Mode;
+use aegis_updates_core::data::fence::{CLIENT_WAIT, Mode};
 use axum::body::{Body, Bytes, HttpBody};
 use futures_util::StreamExt;
 use rustix::process::{Resource, getrlimit, setrlimit};
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep};
+use tokio::sync::{MutexGuard, Semaphore};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::{CLIENT_WAIT, Listener};
+use super::Listener;
 use crate::process::tcp;
 
 const REQUESTS_MAX: u64 = 1024;
+/// How long a write waits for a database that has crashed. No restart is known to make progress then.
+const CRASH_WAIT: Duration = Duration::from_secs(10);
+/// Aegis replicates a statement after its response, and simultaneous ones in any order.
+const WRITE_GAP: Duration = Duration::from_millis(5);
+/// How long one slow write delays the next.
+const TURN_MAX: Duration = Duration::from_millis(250);
+/// From this long after the fence, one write delays the next only by `WRITE_GAP`.
+const ORDER_MAX: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy)]
@@ -37,29 +46,93 @@ pub fn slots() -> Semaphore {
     Semaphore::new((files / 4).min(REQUESTS_MAX) as usize)
 }
 
-/// Waits until the database serves clients, and returns a token that delays the next fence. Returns
-/// `None` if the request must not be delivered.
-pub async fn admit(listener: &Listener, connection: Connection) -> Option<TaskTrackerToken> {
-    let deadline = Instant::now() + CLIENT_WAIT;
-    if let Some(token) = try_admit(listener).await {
-        return Some(token);
+/// Runs `send` once the database serves clients. Returns `None` if the request must not be delivered.
+/// Writes that had to wait are sent in order of arrival, and delay the next fence.
+pub async fn deliver<T>(
+    listener: &Listener,
+    connection: Connection,
+    is_write: bool,
+    send: impl Future<Output = T>,
+) -> Option<T> {
+    let (arrived, mut send) = (Instant::now(), pin!(send));
+    if listener.turn.try_lock().is_ok()
+        && let Some(token) = try_admit(listener).await
+    {
+        let _writing = is_write.then_some(token);
+        return Some(send.await);
     }
-    let _slot = listener.waiting_slots.try_acquire().ok()?;
-    while may_wait(listener, deadline).await && connection.is_open() {
-        sleep(CHECK_INTERVAL).await;
-        if let Some(token) = try_admit(listener).await {
-            return connection.is_open().then_some(token);
+    let slot = listener.waiting_slots.try_acquire().ok()?;
+    let mut turn = match is_write {
+        true => Some(await_turn(listener, connection).await?),
+        false => None,
+    };
+    let token = loop {
+        match try_admit(listener).await {
+            _ if !connection.is_open() => return None,
+            Some(token) => break token,
+            None if may_wait(listener, arrived).await => sleep(CHECK_INTERVAL).await,
+            // The fence may have ended since.
+            None => break try_admit(listener).await?,
+        }
+        if let Some(opened_at) = &mut turn {
+            **opened_at = Instant::now();
+        }
+    };
+    drop(slot);
+    let _writing = is_write.then_some(token);
+    if let Some(opened_at) = turn {
+        let limit = if opened_at.elapsed() < ORDER_MAX {
+            TURN_MAX
+        } else {
+            WRITE_GAP
+        };
+        if let Ok(response) = timeout(limit, &mut send).await {
+            // Writes that keep arriving must not keep the line alive.
+            if arrived < *opened_at {
+                sleep(WRITE_GAP).await;
+            }
+            return Some(response);
+        }
+    }
+    Some(send.await)
+}
+
+async fn await_turn(
+    listener: &Listener,
+    connection: Connection,
+) -> Option<MutexGuard<'_, Instant>> {
+    let mut turn = pin!(listener.turn.lock());
+    while connection.is_open() {
+        if let Ok(turn) = timeout(TURN_MAX, &mut turn).await {
+            return Some(turn);
         }
     }
     None
 }
 
-/// A listener that has ended knows nothing of the next one's fence, so it keeps no request.
-async fn may_wait(listener: &Listener, deadline: Instant) -> bool {
+/// Makes a health check wait until the port is open, and returns whether it is. Aegis's own clients
+/// send one for each new connection, and a unit may send one to complete its start.
+pub async fn await_port(listener: &Listener, connection: Connection) -> bool {
+    let (arrived, slot) = (Instant::now(), listener.waiting_slots.try_acquire());
+    while !listener.upstream.is_listening().await {
+        if slot.is_err() || !connection.is_open() || !may_wait(listener, arrived).await {
+            return false;
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+    true
+}
+
+async fn may_wait(listener: &Listener, arrived: Instant) -> bool {
     let rules = &listener.state.lock().await.rules;
-    listener.settings.clients_wait
-        && rules.mode() != Mode::Off
-        && (rules.makes_clients_wait() || Instant::now() < deadline)
+    let limit = match rules.mode() {
+        Mode::Closing | Mode::Fenced => return rules.makes_clients_wait(),
+        // A listener that has ended knows nothing of the next one's fence, so it keeps no request.
+        Mode::Off => return false,
+        _ if listener.lease.is_released() => CRASH_WAIT,
+        _ => CLIENT_WAIT.as_duration(),
+    };
+    listener.settings.clients_wait && arrived.elapsed() < limit
 }
 
 async fn try_admit(listener: &Listener) -> Option<TaskTrackerToken> {

@@ -53,6 +53,14 @@ pub trait ServiceBackend: Send + Sync + 'static {
         Box::pin(async { Ok(BTreeSet::new()) })
     }
 
+    /// Stops services that `active_dependents` returned, and waits for them. The database keeps running.
+    fn stop_dependents<'a>(
+        &'a self,
+        _units: &'a BTreeSet<String>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// Starts services that `active_dependents` returned earlier.
     fn start_dependents<'a>(
         &'a self,
@@ -145,6 +153,10 @@ pub struct ServiceStatus {
     pub is_start_pending: bool,
     /// Why the last start failed before the manager executed the binary.
     pub setup_failure: Option<String>,
+    /// A process that may run in place of the database or before its stop, such as `ExecStartPre=`.
+    pub command_pid: Option<u32>,
+    /// See `ProcessManager::stop_command_group`.
+    pub stop_command_group: Option<String>,
 }
 
 impl ServiceStatus {
@@ -164,6 +176,8 @@ impl ServiceStatus {
             restart_count: 0,
             is_start_pending: false,
             setup_failure: None,
+            command_pid: None,
+            stop_command_group: None,
         }
     }
 }

@@ -46,6 +46,8 @@ use crate::system::mutex::MutexExt as _;
 
 /// The database is not the daemon's child, so its exit and start are detected by polling.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Checking for an exit needs no query of the manager.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The `ProcessManager` for a database that runs under a `ServiceBackend`.
 pub struct ExternalManager {
@@ -164,13 +166,41 @@ impl ProcessManager for ExternalManager {
     }
 
     fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, Error>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    fn stop_dependents(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            match self.cached_process() {
+                Some(running) => self.dependents.stop(&*self.backend, running).await,
+                None => Ok(()),
+            }
+        })
+    }
+
+    fn start_dependents(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             // The probes keep the cached process current.
-            if let Some(running) = self.cached_process() {
-                self.dependents.start(&*self.backend, running).await?;
+            match self.cached_process() {
+                // A start of a dependent would cancel the database's stop job.
+                Some(running) if !self.is_stopping().await => {
+                    self.dependents.start(&*self.backend, running).await
+                }
+                _ => Ok(()),
             }
-            Ok(None)
         })
+    }
+
+    fn stop_command_group(&self) -> BoxFuture<'_, Option<String>> {
+        Box::pin(async move { self.known_status().await.ok()?.stop_command_group })
+    }
+
+    fn awaited_command(&self, includes_stop: bool) -> BoxFuture<'_, Option<u32>> {
+        Box::pin(self.find_awaited_command(includes_stop))
+    }
+
+    fn finish_start(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(self.await_start_job())
     }
 
     fn log_tail(&self, lines: usize) -> BoxFuture<'_, Result<Vec<String>, Error>> {

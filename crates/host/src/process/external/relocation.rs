@@ -12,11 +12,7 @@ impl ExternalManager {
         let Some(service) = self.backend.relocation() else {
             return Ok(ServiceNeeds::default());
         };
-        let cached = self.cache().status.clone();
-        let status = match cached {
-            Some((_, status)) => status,
-            None => self.refresh_status().await?,
-        };
+        let status = self.known_status().await?;
         Ok(ServiceNeeds {
             starts_shared: self.starts_shared(&status),
             stops_through_manager: !status.auto_restart,

@@ -48,6 +48,55 @@ impl ExternalManager {
         }
     }
 
+    /// See `ProcessManager::finish_start`.
+    pub(super) async fn await_start_job(&self) -> Result<(), Error> {
+        let is_pending =
+            |status: Result<ServiceStatus, Error>| status.is_ok_and(|it| it.is_start_pending);
+        let Some(process) = self.cached_process() else {
+            return Ok(());
+        };
+        if !is_pending(self.known_status().await) {
+            return Ok(());
+        }
+        while is_pending(self.refresh_status().await) && process.is_running() {
+            sleep(POLL_INTERVAL).await;
+        }
+        let why = format!(
+            "it exited before {} had completed the start",
+            self.backend.name()
+        );
+        process
+            .is_running()
+            .then_some(())
+            .ok_or(Error::StartFailed { why })
+    }
+
+    /// See `ProcessManager::awaited_command`.
+    pub(super) async fn find_awaited_command(&self, includes_stop: bool) -> Option<u32> {
+        let Some(running) = self.cached_process() else {
+            // The probes query the manager for as long as they find no process.
+            self.cache().status.as_ref()?.1.command_pid?;
+            let is_down = self.find().await.ok()?.is_none();
+            return self
+                .known_status()
+                .await
+                .ok()?
+                .command_pid
+                .filter(|_| is_down);
+        };
+        self.known_status().await.ok()?.stop_command_group?;
+        let is_stopping = includes_stop && self.stop_record.process().await == Some(running);
+        match is_stopping {
+            true => self
+                .query_status()
+                .await
+                .ok()?
+                .command_pid
+                .filter(|it| *it != running.pid),
+            false => None,
+        }
+    }
+
     /// Blames the release for a failed start, unless the manager never executed it.
     fn start_error(&self, status: ServiceStatus, symptom: &str) -> Error {
         let manager = self.backend.name();

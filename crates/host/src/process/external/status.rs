@@ -52,6 +52,15 @@ impl ExternalManager {
         cached.filter(|identity| identity.is_running())
     }
 
+    /// Returns the cached status, whatever its age, or else a new one.
+    pub(super) async fn known_status(&self) -> Result<ServiceStatus, Error> {
+        let cached = self.cache().status.clone();
+        match cached {
+            Some((_, status)) => Ok(status),
+            None => self.refresh_status().await,
+        }
+    }
+
     pub(super) async fn refresh_status(&self) -> Result<ServiceStatus, Error> {
         let mut status = self.query_status().await?;
         let changed = self.changed_inputs(&status).await;

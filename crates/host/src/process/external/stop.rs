@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{ExternalManager, POLL_INTERVAL};
+use super::{EXIT_POLL_INTERVAL, ExternalManager};
 use crate::process::systemd::stop_guard::StopGuard;
 use crate::process::{Error, ProcessIdentity, ProcessManager as _, StopMethod, subprocess};
 use crate::storage::files::io_context;
@@ -39,7 +39,7 @@ impl ExternalManager {
         let time_left = stop_timeout.saturating_sub(started.elapsed());
         let wait_for_exit = async {
             while identity.is_running() {
-                sleep(POLL_INTERVAL).await;
+                sleep(EXIT_POLL_INTERVAL).await;
             }
         };
         let on_timeout = |_| Error::StillStopping {

@@ -155,11 +155,23 @@ impl Pm2 {
         Ok(output)
     }
 
-    /// Runs `pm2 stop` or `pm2 restart`. Both wait for the database to exit, which can outlast the
-    /// command's timeout. PM2 completes the request anyway, and the caller has its own deadline.
+    /// Does what `pm2 stop` or `pm2 restart` does, without starting Node.js. The database's exit can
+    /// outlast the timeout. PM2 completes the request anyway, and the caller has its own deadline.
     async fn request(&self, verb: &str) -> Result<(), Error> {
-        let command = self.pm2_command(&[verb, &self.name]).await?;
-        let Err(error) = self.run_pm2(command).await else {
+        let (app, daemon) = self.listed().await?;
+        let result = match verb {
+            "stop" => rpc::stop(&self.home, daemon, app.pm_id).await,
+            _ => rpc::restart(&self.home, daemon, (app.pm_id, app.pid), Map::new()).await,
+        };
+        let result = match result {
+            // The command explains a refusal, and may work where the socket does not.
+            Err(error) if error.kind() != std::io::ErrorKind::TimedOut => self
+                .run_pm2(self.pm2_command(&[verb, &self.name]).await?)
+                .await
+                .map(drop),
+            result => result.map_err(|_| self.error(format!("the {verb} timed out"))),
+        };
+        let Err(error) = result else {
             return Ok(());
         };
         let list = self.list().await.unwrap_or_default();
@@ -297,6 +309,8 @@ impl ProcessEntry {
             restart_count: restart_time,
             is_start_pending: false,
             setup_failure: None,
+            command_pid: pid,
+            stop_command_group: None,
         }
     }
 }
@@ -434,6 +448,8 @@ mod tests {
             restart_count: 4,
             is_start_pending: false,
             setup_failure: None,
+            command_pid: Some(7),
+            stop_command_group: None,
         };
         assert!(expected.stop_blocker.is_some());
         assert_eq!(

@@ -33,8 +33,9 @@ pub struct StoredApp {
 }
 
 #[derive(Deserialize)]
-struct Listed {
-    pm_id: u64,
+pub(super) struct Listed {
+    pub pm_id: u64,
+    pub pid: Option<u32>,
     pm2_env: Value,
 }
 
@@ -50,10 +51,10 @@ impl StoredApp {
 
 impl Pm2 {
     /// Returns the application and the PID of its PM2 daemon.
-    async fn listed(&self) -> Result<(Listed, u32), Error> {
+    pub(super) async fn listed(&self) -> Result<(Listed, u32), Error> {
         let home = self.home.clone();
         let daemon = files::run_blocking(move || pm2_daemon(&home)).await;
-        let daemon = daemon.ok_or_else(|| self.error("PM2 is not running".to_owned()))?;
+        let daemon = daemon.ok_or_else(|| self.not_running())?;
         let list = match rpc::list(&self.home, daemon.pid).await {
             Ok(list) => list,
             Err(_) => self.list().await?,
@@ -87,6 +88,7 @@ impl Pm2 {
         let (
             Listed {
                 pm_id,
+                pid,
                 pm2_env: stored,
             },
             daemon,
@@ -97,11 +99,11 @@ impl Pm2 {
         let mut changed = stored.clone();
         set_program(&mut changed, program.unwrap_or(program_of(&stored)));
         apply(&mut changed, edit);
-        let sent = rpc::restart(&self.home, daemon, pm_id, changes(&stored, &changed)).await;
-        sent.map_err(|error| self.error(format!("failed to request the restart: {error}")))?;
-        match is_done(&self.listed().await?.0.pm2_env) {
-            true => Ok(true),
-            false => Err(self.error("PM2 kept the previous path or settings".to_owned())),
+        let sent = rpc::restart(&self.home, daemon, (pm_id, pid), changes(&stored, &changed)).await;
+        match sent {
+            _ if is_done(&self.listed().await?.0.pm2_env) => Ok(true),
+            Ok(()) => Err(self.error("PM2 kept the previous path or settings".to_owned())),
+            Err(error) => Err(self.error(format!("failed to request the restart: {error}"))),
         }
     }
 }

@@ -4,6 +4,7 @@
 //! `ownership` decides which processes belong to a unit, and `drift` detects changes to the unit.
 //! `setup` recognizes a start that failed before the database was executed.
 
+mod dependents;
 mod drift;
 pub(super) mod drop_in;
 mod next_start;
@@ -37,10 +38,7 @@ use crate::storage::files;
 const MIN_STOP_TIMEOUT: Duration = Duration::from_secs(300);
 const PROPERTIES: &str = "LoadState,ActiveState,SubState,Job,MainPID,NRestarts,Restart,RestartUSec,KillMode,TimeoutStopUSec,\
     Result,ExecStartPre,ExecStart,ExecMainCode,ExecMainStatus,Environment,EnvironmentFiles,BindReadOnlyPaths,DropInPaths,\
-    ExecStartEx,Transient,RefuseManualStart,RefuseManualStop,RuntimeDirectoryPreserve";
-/// The properties that list the units which systemd stops together with this one: those with
-/// `Requires=`, `Requisite=`, `BindsTo=` or `PartOf=` on it.
-const DEPENDENTS: [&str; 4] = ["RequiredBy", "RequisiteOf", "BoundBy", "ConsistsOf"];
+    ExecStartEx,Transient,RefuseManualStart,RefuseManualStop,RuntimeDirectoryPreserve,ControlPID,ControlGroup,ExecStop";
 
 /// The output of `systemctl show`.
 struct Properties(BTreeMap<String, String>);
@@ -65,6 +63,16 @@ impl Properties {
 
     fn main_pid(&self) -> Option<u32> {
         self.get("MainPID").parse().ok().filter(|pid| *pid != 0)
+    }
+
+    /// Before the main process, a wrapper or `ExecStartPre=` runs. `ExecStartPost=` delays nothing.
+    fn command_pid(&self) -> Option<u32> {
+        let control = self.get("ControlPID").parse().ok().filter(|pid| *pid != 0);
+        match self.get("SubState") {
+            "start-post" => self.main_pid(),
+            state if state.starts_with("stop") => control,
+            _ => control.or(self.main_pid()),
+        }
     }
 
     /// Describes how the main process ended. `ExecMainCode` is a `CLD_*` value from waitid(2).
@@ -200,6 +208,9 @@ fn service_status(unit: &str, properties: &Properties, processes: UnitProcesses)
         last_exit: properties.last_exit(),
         is_start_pending: !properties.get("Job").is_empty(),
         setup_failure: processes.setup_failure,
+        command_pid: properties.command_pid(),
+        stop_command_group: Some(properties.get("ControlGroup").to_owned())
+            .filter(|_| processes.database.is_some() && !properties.get("ExecStop").is_empty()),
     }
 }
 
@@ -342,45 +353,24 @@ impl ServiceBackend for Systemd {
 
     fn active_dependents(&self) -> BoxFuture<'_, Result<BTreeSet<String>, Error>> {
         Box::pin(async move {
-            let wanted = format!("ActiveState,{}", DEPENDENTS.join(","));
-            let (mut visited, mut active) = (BTreeSet::new(), BTreeSet::new());
-            // A stop also propagates to the dependents of dependents.
-            let mut queue = vec![self.unit.clone()];
-            while let Some(unit) = queue.pop() {
-                if !visited.insert(unit.clone()) {
-                    continue;
-                }
-                let properties = self.show(&unit, &wanted).await?;
-                let is_active = matches!(properties.get("ActiveState"), "active" | "reloading");
-                if is_active || unit == self.unit {
-                    let names = DEPENDENTS
-                        .iter()
-                        .flat_map(|name| properties.get(name).split_whitespace());
-                    queue.extend(names.map(str::to_owned));
-                    active.insert(unit);
-                }
-            }
-            active.remove(&self.unit);
-            Ok(active)
+            let mut units = self.stopped_with(&self.unit).await?;
+            units.remove(&self.unit);
+            Ok(units)
         })
+    }
+
+    fn stop_dependents<'a>(
+        &'a self,
+        units: &'a BTreeSet<String>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.stop_units(units))
     }
 
     fn start_dependents<'a>(
         &'a self,
         units: &'a BTreeSet<String>,
     ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move {
-            // A dependent may have reached its start limit while the database was down.
-            for verb in ["reset-failed", "start"] {
-                let mut command = systemctl();
-                command.args([verb, "--no-block", "--"]).args(units);
-                let result = run(&self.name(), command).await;
-                if verb == "start" {
-                    result?;
-                }
-            }
-            Ok(())
-        })
+        Box::pin(self.start_units(units))
     }
 
     fn start(&self, _state: ServiceState) -> BoxFuture<'_, Result<(), Error>> {

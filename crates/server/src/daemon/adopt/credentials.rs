@@ -1,5 +1,4 @@
-//! Finds a database login in the process's environment, and stores a login for the daemon. All
-//! functions block.
+//! Stores a database login for the daemon. All functions block.
 
 use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
@@ -7,24 +6,9 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use aegis_updates_host::adapter::aegis::Credentials;
-use aegis_updates_host::process::launch::Launch;
 use aegis_updates_host::storage::files::{self, io_context};
 use aegis_updates_host::storage::guarded;
 use toml_edit::DocumentMut;
-
-/// Returns the administrator's login from the database's environment. Aegis uses it only to create
-/// a missing user, so the password can be out of date.
-pub(super) fn from_environment(launch: &Launch) -> Option<Credentials> {
-    let variable = |name: &str| {
-        let value = launch.environment.get(name)?;
-        // The credentials file has one line for each value.
-        (!value.is_empty() && !value.contains(['\n', '\r'])).then(|| value.clone())
-    };
-    Some(Credentials {
-        username: variable("AEGIS_ADMIN_USERNAME")?,
-        password: variable("AEGIS_ADMIN_PASSWORD")?,
-    })
-}
 
 /// Returns the default credentials file of a configuration: `database.credentials` beside
 /// `config.toml`, and `NAME.credentials` beside `NAME.toml`.
@@ -46,8 +30,7 @@ pub fn write(
 ) -> Result<(), files::Error> {
     let owner = path.metadata().or_else(|_| config_path.metadata());
     let owner = owner.map_err(io_context("read", config_path))?;
-    let text = format!("{}\n{}\n", credentials.username, credentials.password);
-    replace(path, &text, &owner, 0o600)
+    replace(path, &credentials.to_text(), &owner, 0o600)
 }
 
 /// Sets `database.credentials_file`, and keeps the rest of the configuration as it is written.

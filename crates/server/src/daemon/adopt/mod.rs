@@ -355,7 +355,7 @@ fn generate(
         summary,
         config: toml::to_string(&document)?,
         environment,
-        environment_login: credentials::from_environment(&database.launch),
+        environment_login: Credentials::from_environment(&database.launch.environment),
     })
 }
 

@@ -253,7 +253,16 @@ pub async fn warnings(config: &Config, path: &Path) -> Vec<(&'static str, String
     let setup = super::database_setup::warnings(config, pid).await;
     let vault = super::database_setup::vault_warning(config, pid).await;
     let boot = pid.and_then(super::database_setup::boot_warning);
+    let obstacle = match config.database.adapter {
+        Adapter::Aegis => {
+            aegis_updates_host::protection::find_obstacle(host_and_port(&config.database.address))
+                .await
+        }
+        Adapter::Http => None,
+    };
+    let firewall = obstacle.map(|it| format!("plans will be refused, because {it}"));
     let warnings = [
+        ("firewall", firewall.as_deref()),
         ("vault", vault.as_deref()),
         ("start at boot", boot.as_deref()),
         ("certificate renewal", expiring.as_deref()),

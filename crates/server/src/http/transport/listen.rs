@@ -46,12 +46,14 @@ pub async fn serve_tcp(
 ) {
     let server = Server::new(router, ListenerKind::Network, stop);
     loop {
-        let Some((permit, (stream, _))) = server.accept_next(|| listener.accept()).await else {
+        let Some((permit, (stream, client))) = server.accept_next(|| listener.accept()).await
+        else {
             break;
         };
         let _ = stream.set_nodelay(true);
         let stream = WriteTimeout::new(stream, STALL_TIMEOUT);
-        let (server, tls) = (server.clone(), tls.clone());
+        let (mut server, tls) = (server.clone(), tls.clone());
+        server.client = Some(client);
         server.tasks.clone().spawn(async move {
             match tls {
                 None => server.serve(stream).await,
@@ -92,6 +94,7 @@ pub(crate) async fn serve_unix(listener: UnixListener, router: Router, stop: Can
 struct Server {
     router: Router,
     listener_kind: ListenerKind,
+    client: Option<std::net::SocketAddr>,
     stop: CancellationToken,
     connections: Arc<Semaphore>,
     tasks: TaskTracker,
@@ -102,6 +105,7 @@ impl Server {
         Self {
             router,
             listener_kind,
+            client: None,
             stop,
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             tasks: TaskTracker::new(),
@@ -134,9 +138,13 @@ impl Server {
     /// Serves one connection. Each request is tagged with the listener kind, for authentication.
     async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
         let (router, listener_kind) = (self.router.clone(), self.listener_kind.clone());
+        let client = self.client;
         let service = service_fn(move |request: hyper::Request<Incoming>| {
             let mut request = request.map(Body::new);
             request.extensions_mut().insert(listener_kind.clone());
+            if let Some(client) = client {
+                request.extensions_mut().insert(client);
+            }
             router.clone().oneshot(request)
         });
         let connection = http1::Builder::new()

@@ -15,6 +15,7 @@ const STEP_ASIDE_NOTE: &str = "without the firewall rules of aegis-updates";
 
 // Exit codes.
 const STILL_RUNNING: i32 = 6;
+const FAILED: i32 = 10;
 const ROLLED_BACK: i32 = 11;
 const NEEDS_OPERATOR: i32 = 13;
 
@@ -81,6 +82,8 @@ pub fn classify(script: &Script, step: Step, after: &Observation) -> Ending {
         (_, Firewall::AllowLocalhost) if is_refused => Ending::RefusedForAllowList,
         (_, Firewall::Masquerade) if is_refused => Ending::RefusedForMasquerade,
         (ROLLED_BACK, _) if has_stepped_aside => Ending::RolledBackForPortCheck,
+        // An earlier node keeps its new settings.
+        (FAILED, _) if has_stepped_aside && step == Step::Restart => Ending::RolledBackForPortCheck,
         (ROLLED_BACK, _) if script.crashes && step == Step::Roll => Ending::RolledBackForCrash,
         _ => Ending::FailedWithoutCause,
     }

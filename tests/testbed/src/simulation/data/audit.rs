@@ -76,8 +76,15 @@ impl ModelHost<'_> {
         if let Ok(findings) = &result
             && has_started
         {
-            data.check_verified();
-            data.check_unsaved_reported(findings);
+            if findings
+                .iter()
+                .any(|it| matches!(it, Finding::NotCompared(_)))
+            {
+                data.check_unchecked();
+            } else {
+                data.check_verified();
+                data.check_unsaved_reported(findings);
+            }
         }
         match &result {
             // A daemon that was killed reports nothing.

@@ -9,6 +9,7 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::carry::{Export, ExportMode, Exported, MemoryState, Run};
 use aegis_updates_core::data::copy::{CopyId, CopyInfo, CopyKind};
 use aegis_updates_core::data::facts::{Conversion, Files, Layout, Storage, Trial, TrialOutcome};
+use aegis_updates_core::data::fence::Terms;
 use aegis_updates_core::data::host::{DataHost, Fence, Process, Sampling};
 use aegis_updates_core::data::other_files::{OtherFiles, PATH_PREFIX};
 use aegis_updates_core::data::reading::Reading;
@@ -22,6 +23,7 @@ use super::config::DataConfig;
 use super::database::{
     CONVERTED_MODEL, Content, Directory, FILES, File, Rows, SERIES, STORED_MODELS, VAULT, Write,
 };
+use super::listener::{Listener, Obstacle};
 use super::other_files::{LOG, LOGGED_MODEL, WIDGET_MODEL, describe, rows_of};
 use super::quirks::{Quirk, Unsaved};
 use super::rules::Promises;
@@ -44,10 +46,8 @@ pub struct Data {
     pub started_at: u64,
     /// `None` while the vault's file is empty.
     pub vault_written_at: Option<u64>,
-    /// Clients are to be refused, until the next replay.
-    pub wants_fence: bool,
+    pub listener: Listener,
     pub fence: Option<Fence>,
-    pub fences_raised: u64,
     pub stalled_until_ms: u64,
     pub login_refused_until_ms: u64,
     pub disk_full_until_ms: u64,
@@ -97,14 +97,6 @@ impl Data {
     pub fn touch_vault(&mut self) {
         self.vault_clock += 1;
         self.vault_written_at = (!self.memory[VAULT].is_empty()).then_some(self.vault_clock);
-    }
-
-    /// Raises a new fence if one is wanted and none stands.
-    pub fn maintain_fence(&mut self) {
-        if self.wants_fence && self.fence.is_none() {
-            self.fences_raised += 1;
-            self.fence = Some(Fence(self.fences_raised.to_string()));
-        }
     }
 }
 
@@ -213,6 +205,11 @@ impl ModelHost<'_> {
         match &self.host.model.running {
             None => Err(Unknown::NoResponse { detail }),
             Some(_) if self.now_ms < data.stalled_until_ms => Err(Unknown::NoResponse { detail }),
+            Some(_)
+                if data.meets(Obstacle::CountsFail) || data.meets(Obstacle::BlockedAfterStop) =>
+            {
+                Err(Unknown::NoResponse { detail })
+            }
             Some(process) if !process.is_healthy(self.now_ms) => Err(Unknown::Unhealthy { detail }),
             Some(_) if !self.config.is_countable => Err(Unknown::NotCountable),
             Some(it) if self.config.conduct_of(it.digest).lacks_routes => {
@@ -369,14 +366,27 @@ impl DataHost for ModelHost<'_> {
         self.operate()
     }
 
+    async fn try_fence(&mut self) -> Result<(), Unknown> {
+        match self.host.data.listener.is_blocked() && self.host.model.running.is_some() {
+            true => Err(Unknown::unavailable("the firewall blocks the daemon")),
+            false => Ok(()),
+        }
+    }
+
     async fn shut_out_clients(&mut self) -> Result<(), Unknown> {
         self.operate()?;
         if self.config.can_refuse_clients {
             self.begin_long_request();
         }
-        self.host.data.wants_fence = self.config.can_refuse_clients;
-        self.host.data.maintain_fence();
+        self.host.data.listener.has_stepped_aside = false;
+        self.host
+            .data
+            .set_terms(self.config.can_refuse_clients.then_some(Terms::Everyone));
         Ok(())
+    }
+
+    fn has_given_up(&self) -> bool {
+        self.host.data.listener.has_given_up
     }
 
     fn fence(&mut self) -> Option<Fence> {

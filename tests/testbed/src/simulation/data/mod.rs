@@ -12,6 +12,7 @@ pub mod audit;
 pub mod config;
 pub mod database;
 pub mod host;
+pub mod listener;
 pub mod other_files;
 pub mod quirks;
 pub mod rules;

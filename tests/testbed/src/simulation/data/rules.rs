@@ -40,7 +40,7 @@ pub struct Promises {
     /// An operator has waived the trials, which alone show whether a binary reads the widgets.
     pub(super) has_skipped_rehearsal: bool,
     /// The binary that served last.
-    served_by: Option<Digest>,
+    pub served_by: Option<Digest>,
     /// The secrets of a process that the updater has stopped, until a later one is verified.
     stopped_with: Rows,
     is_half_restored: bool,
@@ -218,6 +218,21 @@ impl Data {
         let is_allowed = promises.are_secrets_in(&self.memory[VAULT]);
         promises.require("R6", is_allowed, "passes a process without its", VAULT);
         promises.stopped_with.clear();
+    }
+
+    /// A node that serves unchecked still has its secrets, if only in the export.
+    pub fn check_unchecked(&mut self) {
+        let mut secrets = self.export.clone();
+        secrets.extend(&self.memory[VAULT]);
+        let promises = &mut self.promises;
+        promises.require(
+            "R18",
+            promises.are_secrets_in(&secrets),
+            "serves unchecked without its",
+            VAULT,
+        );
+        promises.stopped_with.clear();
+        promises.has_counted_unsavable = false;
     }
 
     /// Whether the process lacks an acknowledged write to the model.

@@ -57,8 +57,9 @@ pub fn describe_out_of_rotation(member: &Member, now_ms: u64) -> Option<String> 
     let work = member.agent.disk.work.as_ref();
     let failed_in_hard_fork =
         work.is_some_and(|work| work.intent.hard_fork && work.past_commit_point);
-    // The data rules check that the data is really missing.
-    let lacks_data = !host.data.records.status().missing.is_empty();
+    // The data rules check that the data is really missing, and R18 that the fence is needed.
+    let lacks_data = !host.data.records.status().missing.is_empty()
+        || host.data.listener.obstacle.is_some() && host.data.listener.cause.is_some();
     let out_of_rotation =
         (host.model.drained || !host.ready) && !failed_in_hard_fork && !lacks_data;
     // A flapping database gets no traffic until it has been healthy for a while.

@@ -222,7 +222,7 @@ impl World {
             waited_ms: 0,
             reports_healthy: member.host.is_healthy(now),
             has_response: self.has_response(id),
-            is_access_refused: member.host.is_untrusted,
+            is_access_refused: member.host.refuses_probes(),
             process_error: None,
             database,
             process: member.host.model.identity(),
@@ -265,7 +265,7 @@ impl World {
                 .as_ref()
                 .filter(|process| process.is_healthy(self.now))
                 .map(super::host::Process::reported_version),
-            healthy: host.is_healthy(self.now) && !host.is_untrusted,
+            healthy: host.is_healthy(self.now) && !host.refuses_probes(),
             drained: host.model.drained,
         }
     }
@@ -512,7 +512,7 @@ impl World {
             return;
         };
         let database = self.database(id);
-        let sample = Sample {
+        let mut sample = Sample {
             healthy: database.healthy,
             version: database.version,
             digest: database.digest,
@@ -520,7 +520,7 @@ impl World {
             drained: database.drained,
             safe_to_stop: Ok(()),
             has_response: self.has_response(id),
-            is_health_unknown: member.host.is_untrusted,
+            is_health_unknown: member.host.refuses_probes(),
             replication: self.replication(id),
             // 1 TiB, so that disk space never blocks a plan.
             disk_free_bytes: 1 << 40,
@@ -532,6 +532,9 @@ impl World {
                 ..Remarks::default()
             },
         };
+        if let Some((cause, _)) = member.host.data.listener.cause {
+            cause.add_to(&mut sample);
+        }
         let (wall_ms, applied) = (member.wall_ms(self.now), member.applied as u64);
         self.send(id, Message::Sample(sample, wall_ms, applied));
     }

@@ -38,6 +38,7 @@ impl World {
                 outcome.protection = Protection {
                     comparison_due: true,
                     stays_down: false,
+                    may_step_aside: false,
                     holds_writes: true,
                 };
             }

@@ -34,6 +34,7 @@ impl World {
         self.quorum.stopped.remove(&id);
         let (run, digest) = (process.run, process.digest);
         self.start_with_settings(id);
+        self.run_post_start_command(id);
         let process = self.members[at].host.model.running.as_ref();
         let exit_ms = process.and_then(|it| it.dies_at_ms());
         let name = self.members[at].name.clone();

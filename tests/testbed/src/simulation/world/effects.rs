@@ -493,6 +493,7 @@ impl World {
         }
         process.stopping = true;
         let run = process.run;
+        self.run_stop_command(id);
         self.with_data(id, |it| it.shut_down());
         self.check_quorum_at_stop(id);
         self.record_primary_stop(id);
@@ -516,14 +517,19 @@ impl World {
             launch_config: launch,
             copy,
             restore,
+            steps_aside,
             ..
         } = effect
         else {
             return Ok(EffectOutput::Nothing);
         };
         let digest = *digest;
+        if *steps_aside {
+            self.step_aside(id, digest);
+        }
         if self.member(id).host.model.running.is_none() {
             self.prepare_files(id, digest, *launch, copy.as_ref())?;
+            self.run_start_command(id)?;
         }
         // In a run with data, the product has made the copy.
         let copy = copy.as_ref().filter(|_| self.config.data.is_none());

@@ -11,6 +11,7 @@ use aegis_updates_core::host_model::{HostModel, ModelProcess};
 use aegis_updates_core::plans::spec::Binary;
 
 use crate::simulation::data::host::Data;
+use crate::simulation::data::listener::Obstacle;
 
 /// How a release behaves once started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -208,6 +209,11 @@ pub struct DataChecks {
 }
 
 impl Host {
+    pub fn refuses_probes(&self) -> bool {
+        self.is_untrusted
+            || self.model.running.is_some() && self.data.meets(Obstacle::ProbesRefused)
+    }
+
     pub fn new(number: usize, initial_binary: Digest) -> Self {
         Self {
             number,

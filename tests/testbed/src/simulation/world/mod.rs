@@ -34,6 +34,7 @@ mod consensus;
 mod data_checks;
 mod database;
 mod effects;
+mod fence;
 pub mod ground_truth;
 mod health_evidence;
 mod hooks;

@@ -52,7 +52,7 @@ impl World {
         id: MemberId,
         effect: &DataEffect,
     ) -> Option<Result<DataOutcome, Failure>> {
-        let mut is_protected = false;
+        let (mut is_protected, mut has_stepped_aside) = (false, false);
         let result = self.with_data(id, |host| match effect {
             DataEffect::Rehearse(task) => host.rehearse(task).map(|it| it.findings),
             DataEffect::Protect(task) => {
@@ -67,7 +67,8 @@ impl World {
             DataEffect::Replay => {
                 complete(procedure::confirm_reported(host))?;
                 host.finish_long_request();
-                (host.host.data.wants_fence, host.host.data.fence) = (false, None);
+                host.host.data.set_terms(None);
+                has_stepped_aside = std::mem::take(&mut host.host.data.listener.has_stepped_aside);
                 Ok(Vec::new())
             }
         })?;
@@ -81,7 +82,9 @@ impl World {
                 comparison_due: is_protected,
                 stays_down: is_protected,
                 holds_writes: is_protected,
+                may_step_aside: self.member(id).host.data.records.may_step_aside(),
             },
+            has_stepped_aside,
             ..DataOutcome::from_findings(&findings)
         };
         Some(result.map(outcome).map_err(Failure::from))
@@ -113,6 +116,7 @@ impl World {
             Finding::Converted { .. } => Some("data is converted"),
             Finding::Carried(_) => Some("secrets are carried"),
             Finding::Accepted(_) => Some("a loss is accepted"),
+            Finding::NotCompared(_) => Some("a node serves unchecked"),
             Finding::Lost(_) => Some("a loss is reported"),
             _ => None,
         };
@@ -181,6 +185,7 @@ impl World {
             if keeps_failing && node.is_some_and(|it| it.slot.is_none() && it.database.drained) {
                 self.truth.stop_counting_as_down(id);
             }
+            self.review_fence(id);
             let is_awake = self.is_awake(id);
             // A balancer learns of readiness only from a running daemon.
             let is_polled = is_awake && self.member(id).agent.machine.is_some();

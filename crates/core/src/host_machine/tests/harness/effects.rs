@@ -32,6 +32,7 @@ impl Harness {
             Effect::AskPeers { .. } => output = EffectOutput::Peers(self.peers.clone()),
             Effect::Data(DataEffect::Protect(_)) => {
                 let protection = Protection {
+                    may_step_aside: false,
                     comparison_due: true,
                     stays_down: false,
                     holds_writes: true,

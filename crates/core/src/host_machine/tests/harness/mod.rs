@@ -183,6 +183,7 @@ impl Harness {
                 others_unverified: false,
                 drain_over: false,
                 cannot_record_loss: false,
+                can_report_own_fault: true,
                 statements: Default::default(),
                 spread: Default::default(),
             },

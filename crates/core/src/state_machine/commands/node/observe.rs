@@ -22,6 +22,7 @@ use crate::plans::spec::{Binary, Kind};
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, ClearDrift, Proposer};
 use crate::state_machine::data_checks;
+use crate::state_machine::quarantine;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 use crate::state_machine::statements;
@@ -33,6 +34,7 @@ impl Apply for Observation {
             Report::Data { .. } => Cluster::SECOND,
             Report::Noticed(Notice::DataLost(_)) => Cluster::THIRD,
             Report::Statements(_) => Cluster::FIFTH,
+            Report::SteppedAside => Cluster::SIXTH,
             _ => Cluster::FIRST,
         }
     }
@@ -115,6 +117,9 @@ impl Apply for Observation {
             }
             (Report::Statements(judgement), Some(plan)) => {
                 statements::record(state, plan, &observation.node, *judgement)?;
+            }
+            (Report::SteppedAside, Some(plan)) if awaits_result => {
+                quarantine::spare_release(state.plan_mut(plan)?);
             }
             (Report::Noticed(notice), _) => {
                 record_notice(state, context, &observation.node, notice, runs_same_binary)?

@@ -8,6 +8,7 @@ mod trial;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use aegis_updates_core::access::secret::Secret;
@@ -20,6 +21,7 @@ use super::count::with_count_options;
 use super::transport::Endpoint;
 use crate::adapter::reloaded::Reloaded;
 use crate::adapter::{Error, request};
+use crate::storage::files;
 use crate::system::mutex::MutexExt as _;
 
 const LOGIN_PATH: &str = "/api/v1/auth/login";
@@ -31,6 +33,8 @@ pub(super) struct Login(Arc<Mutex<State>>);
 #[derive(Debug, Default)]
 struct State {
     configured: Option<Reloaded<Credentials>>,
+    /// The file with the login of an administrator that a plan has added. It is tried last.
+    first_administrator: Option<PathBuf>,
     /// The logins of a trial, which replace the configured one.
     trial: Option<Vec<Credentials>>,
     local: Arc<Session>,
@@ -42,6 +46,8 @@ struct State {
 struct Session {
     token: Mutex<Option<Secret>>,
     refusals: Refusals,
+    /// The server has refused the login, but has served a request without one.
+    has_no_users: AtomicBool,
     /// Held during a login, so that concurrent requests cause only one.
     attempt: Arc<tokio::sync::Mutex<()>>,
 }
@@ -60,6 +66,46 @@ impl Login {
         }
     }
 
+    pub fn follow_first_administrator(&self, file: PathBuf) {
+        self.0.locked().first_administrator = Some(file);
+    }
+
+    pub async fn keep_first_administrator(&self, login: Credentials) -> Result<(), files::Error> {
+        let file = self.0.locked().first_administrator.clone();
+        let Some(file) = file.filter(|_| !self.0.locked().candidates().contains(&login)) else {
+            return Ok(());
+        };
+        files::run_blocking(move || files::write_durably(&file, login.to_text().as_bytes(), 0o600))
+            .await
+    }
+
+    /// Records whether a server that has refused the login needs none. Returns true, and allows the
+    /// login again, if the server has gained its first user since.
+    pub fn note_anonymous_access(&self, endpoint: &Endpoint, is_served: bool) -> bool {
+        let mut state = self.0.locked();
+        let session = state.session(endpoint);
+        let has_gained_users =
+            session.has_no_users.swap(is_served, Ordering::Relaxed) && !is_served;
+        for login in state.candidates().iter().filter(|_| has_gained_users) {
+            session.refusals.retry(login, Retry::Change);
+        }
+        has_gained_users
+    }
+
+    /// Returns the administrator that the previous step of a trial has created.
+    pub fn trial_administrator(&self) -> Option<Credentials> {
+        self.0.locked().trial.as_ref()?.last().cloned()
+    }
+
+    /// Whether a trial's server has refused every login that the live one would be sent.
+    pub fn needs_trial_administrator(&self) -> bool {
+        let state = self.0.locked();
+        let live = state.trial.as_ref().and_then(|it| it.split_last());
+        live.is_some_and(|(_, live)| {
+            !live.is_empty() && !live.iter().any(|it| state.local.refusals.allows(it))
+        })
+    }
+
     pub fn set_refusals(&self, refusals: Refusals) {
         self.0.locked().local = Arc::new(Session {
             refusals,
@@ -72,7 +118,8 @@ impl Login {
     pub fn begin_trial(&self, administrator: Option<Credentials>) {
         let mut state = self.0.locked();
         let configured = state.configured.as_ref().map(|it| it.working().clone());
-        let logins = administrator.map(|it| configured.into_iter().chain([it]).collect());
+        let live = configured.into_iter().chain(state.first_administrator());
+        let logins = administrator.map(|it| live.chain([it]).collect());
         (state.trial, state.local) = (Some(logins.unwrap_or_default()), Arc::default());
     }
 
@@ -165,10 +212,27 @@ impl Login {
 }
 
 impl State {
-    /// Returns the logins to try, in order. A change of the file ends the local session.
+    /// Returns the logins to try, in order.
     fn candidates(&mut self) -> Vec<Credentials> {
-        let (None, Some(configured)) = (&self.trial, &mut self.configured) else {
-            return self.trial.clone().unwrap_or_default();
+        if let Some(trial) = &self.trial {
+            return trial.clone();
+        }
+        let mut candidates = self.configured_candidates();
+        candidates.extend(
+            self.first_administrator()
+                .filter(|it| !candidates.contains(it)),
+        );
+        candidates
+    }
+
+    fn first_administrator(&self) -> Option<Credentials> {
+        Credentials::from_file(self.first_administrator.as_ref()?).ok()
+    }
+
+    /// A change of the file ends the local session.
+    fn configured_candidates(&mut self) -> Vec<Credentials> {
+        let Some(configured) = &mut self.configured else {
+            return Vec::new();
         };
         let earlier = configured.latest().clone();
         let candidates = configured.candidates();

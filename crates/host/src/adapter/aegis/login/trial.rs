@@ -14,6 +14,10 @@ use crate::copies::DataDir;
 use crate::storage::files::io_failure;
 
 impl Aegis {
+    pub(crate) fn refuses_live_login(&self) -> bool {
+        self.login.needs_trial_administrator()
+    }
+
     /// Makes a trial's server create an administrator in `scratch`, in case the configured login is
     /// missing or outdated. The configured one goes first, because a server whose vault names an
     /// administrator ignores the environment.
@@ -25,9 +29,8 @@ impl Aegis {
         // A trial lists every table, and is its server's only client.
         environment.insert("AEGIS_RATE_LIMIT_PER_MINUTE".to_owned(), "0".to_owned());
         // A server without users behaves differently, and the trial must show that.
-        if !has_users(scratch).map_err(io_failure)?
-            && !environment.contains_key("AEGIS_ADMIN_USERNAME")
-        {
+        let has_users = has_users(scratch).map_err(io_failure)?;
+        if !has_users && !environment.contains_key("AEGIS_ADMIN_USERNAME") {
             self.login.begin_trial(None);
             return Ok(());
         }
@@ -38,10 +41,20 @@ impl Aegis {
             let write = |path: &Path| fs::write(path, Value::Object(users).to_string());
             scratch.run("write", file, write).map_err(io_failure)?;
         }
+        // The checks will log in as the first administrator, so the trial tries that password.
+        let password = match has_users {
+            true => self.login.trial_administrator().map(|it| it.password),
+            false => Some(
+                environment
+                    .get("AEGIS_ADMIN_PASSWORD")
+                    .cloned()
+                    .unwrap_or_default(),
+            ),
+        };
         // Nothing outside the trial's private network can reach this user.
         let administrator = Credentials {
             username: TRIAL_USER.to_owned(),
-            password: "Trial-login-of-aegis-updates-1".to_owned(),
+            password: password.unwrap_or_else(|| "Trial-login-of-aegis-updates-1".to_owned()),
         };
         for (name, value) in [
             ("AEGIS_ADMIN_USERNAME", &administrator.username),

@@ -1,5 +1,6 @@
 //! Starts and ends the listener under traffic, with the kernel's real rules.
 
+mod obstacles;
 mod waiting;
 
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -239,6 +240,19 @@ fn expired_lease_ends_the_hold_and_the_standby() {
         until(|| !node.control.is_running()).await;
         shell(r#"test -z "$(nft list ruleset)""#);
     });
+}
+
+/// Returns settings under which the test's connections come from a peer's address.
+fn local_peer(port: u16) -> Settings {
+    let address = IpAddr::from(Ipv4Addr::LOCALHOST);
+    Settings {
+        database: (address, port).into(),
+        bind: address,
+        peers: [address].into(),
+        refuses_clients: true,
+        clients_wait: true,
+        balancers: BTreeSet::new(),
+    }
 }
 
 /// A listener that begins as a standby.

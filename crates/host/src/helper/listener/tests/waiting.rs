@@ -91,14 +91,25 @@ fn requests_are_delivered_after_the_release_unless_their_client_has_gone() {
 
 #[test]
 #[ignore = "needs root and nft: cargo xtask test --real"]
-fn long_hold_refuses_its_clients_and_keeps_the_fence() {
+fn hold_refuses_its_clients_once_the_daemon_gives_up_and_keeps_the_fence() {
     isolate(async {
         let (direct, shared) = (
             held("127.0.0.1", |_, _| {}).await,
             held("127.0.0.1", as_peer).await,
         );
-        let (refused, unavailable) =
-            tokio::join!(call(direct.1, "POST /", 1), call(shared.1, "POST /", 1));
+        let give_up = async {
+            sleep(Duration::from_millis(300)).await;
+            direct.0.control.set_given_up(true);
+            shared.0.control.set_given_up(true);
+        };
+        let calls = async {
+            tokio::join!(
+                call(direct.1, "POST /", 1),
+                call(shared.1, "POST /", 1),
+                give_up
+            )
+        };
+        let (refused, unavailable, ()) = timeout(RESPONSE_TIMEOUT, calls).await.unwrap();
         assert_eq!(
             refused.unwrap_err().kind(),
             io::ErrorKind::ConnectionRefused
@@ -147,5 +158,64 @@ fn slow_request_directly_after_a_response_keeps_its_grace() {
             .await
             .unwrap();
         tokio::join!(node.hold(), expect_ok(client));
+    });
+}
+
+#[test]
+#[ignore = "needs root and nft: cargo xtask test --real"]
+fn clients_wait_for_their_whole_time_and_are_then_refused() {
+    isolate(async {
+        let began = Instant::now();
+        let (node, database, _) = held("127.0.0.1", as_peer).await;
+        let mut response = std::pin::pin!(call(database, "POST /", 1));
+        while timeout(RETRY_PAUSE, async {
+            assert_eq!((&mut response).await.unwrap(), "503")
+        })
+        .await
+        .is_err()
+        {
+            node.control.hold().unwrap();
+        }
+        assert!(began.elapsed() >= Duration::from_secs(30));
+        assert!(node.control.take_refusal() && node.control.fence().is_some());
+    });
+}
+
+#[test]
+#[ignore = "needs root and nft: cargo xtask test --real"]
+fn held_writes_are_delivered_in_order_of_arrival() {
+    isolate(async {
+        let (node, database, received) = held("127.0.0.1", as_peer).await;
+        let mut writes = JoinSet::new();
+        for size in 0..12 {
+            writes.spawn(call(database, "POST /", size));
+            // A response to a later connection shows that the listener has accepted this one.
+            sleep(Duration::from_millis(60)).await;
+            call(database, "GET /health", 0).await.unwrap();
+        }
+        node.control.release().unwrap();
+        writes.join_all().await;
+        assert_eq!(*received.lock().unwrap(), Vec::from_iter(0..12));
+    });
+}
+
+#[test]
+#[ignore = "needs root and nft: cargo xtask test --real"]
+fn health_check_waits_until_the_port_is_open() {
+    isolate(async {
+        for (port, is_held) in [(9090, true), (9091, false)] {
+            let settings = local_peer(port);
+            let node = Fixture::start(&settings).await;
+            if is_held {
+                node.hold().await;
+            }
+            let check = tokio::spawn(call(settings.database, "GET /health", 0));
+            sleep(Duration::from_millis(300)).await;
+            let socket = TcpListener::bind(settings.database).await.unwrap();
+            tokio::spawn(
+                axum::serve(socket, Router::new().route("/health", get(async || {}))).into_future(),
+            );
+            assert_eq!(check.await.unwrap().unwrap(), "200");
+        }
     });
 }

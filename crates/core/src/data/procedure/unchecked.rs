@@ -1,0 +1,65 @@
+//! Ends a restart whose data cannot be checked, if keeping clients out would protect nothing (R18).
+
+use super::step::Step;
+use crate::data::host::{DataHost, Process};
+use crate::data::reading::Amount;
+use crate::data::reasons::{Finding, Hold};
+use crate::data::unknown::Unknown;
+
+/// How long a check that may pass is repeated.
+const RETRY_MS: u64 = 10_000;
+
+impl<H: DataHost> Step<'_, H> {
+    /// Returns the findings if the node serves despite `hold`. An import that is due stays due, and
+    /// every copy stays.
+    pub(super) async fn end_unchecked(
+        &mut self,
+        hold: &Hold,
+    ) -> Result<Option<Vec<Finding>>, Unknown> {
+        let Some((mut restart, why)) = self.records.restart.clone().zip(cause_of(hold)) else {
+            return Ok(None);
+        };
+        let binary = restart.last_binary();
+        if restart.reason_to_shut_out(binary).is_some() {
+            return Ok(None);
+        }
+        let now_ms = self.host.unix_ms();
+        let retry_ms = match restart.task.is_rollback && restart.has_own_files(binary) {
+            true if why.is_interruption() => RETRY_MS.min(restart.task.start_timeout.0 / 2),
+            true => 0,
+            // The node fails first, so that the plan does not continue on unchecked data.
+            false if !self.host.has_given_up() => return Ok(None),
+            false => RETRY_MS,
+        };
+        if now_ms.abs_diff(*restart.unchecked_since_unix_ms.get_or_insert(now_ms)) < retry_ms {
+            self.records.restart = Some(restart);
+            return self.store().await.map(|()| None);
+        }
+        if self.host.process().await? != Process::Running(binary) {
+            return Ok(None);
+        }
+        if let Some((copy, _)) = restart.origin.copy.clone()
+            && restart.task.is_rollback
+            && !restart.has_own_files(binary)
+        {
+            self.retain_replaced(copy);
+        }
+        self.records.end_restart(&restart.task, binary);
+        self.store().await?;
+        restart.findings.push(Finding::NotCompared(why.clone()));
+        let unreported = self.records.unreported.clone();
+        Ok(Some([unreported, restart.findings].concat()))
+    }
+}
+
+/// Returns why the data could not be counted, or `None` if records are known to be missing.
+fn cause_of(hold: &Hold) -> Option<&Unknown> {
+    match hold {
+        Hold::NotVerified(why) => Some(why),
+        Hold::Missing(losses) => match &losses.first()?.amount {
+            Amount::NotServed { why, .. } => Some(why),
+            _ => None,
+        },
+        _ => None,
+    }
+}

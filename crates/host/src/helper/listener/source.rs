@@ -1,0 +1,85 @@
+//! Tries the source address by which the fence recognizes the daemon (R18). It needs no privileges.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use tokio::net::TcpSocket;
+use tokio::time::timeout;
+
+use crate::adapter::{FENCE_SOURCE, fence_source};
+use crate::process::tcp::{self, StateFlags};
+use crate::storage::files::run_blocking;
+
+/// The kernel completes a local handshake without the database's help.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// What the host's firewall does to the daemon's connections to this database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    #[error(
+        "the firewall blocks {}. Accept {} on the loopback interface; see docs/reference/ports.md",
+        describe(.0), range(.0)
+    )]
+    Filtered(SocketAddr),
+    #[error(
+        "the firewall translates the source address of {}. Exempt {} from masquerading and SNAT; \
+         see docs/reference/ports.md",
+        describe(.0), range(.0)
+    )]
+    Translated(SocketAddr),
+}
+
+fn describe(database: &SocketAddr) -> String {
+    let source = fence_source(database.ip());
+    format!("connections from {source} to {database}, which aegis-updates needs during a restart")
+}
+
+/// A replay that meets a rate limit also uses the neighboring addresses.
+fn range(database: &SocketAddr) -> String {
+    let [a, b, c, _] = FENCE_SOURCE.octets();
+    match fence_source(database.ip()) {
+        IpAddr::V4(_) => format!("{a}.{b}.{c}.0/24"),
+        source => source.to_string(),
+    }
+}
+
+/// Returns `None` if nothing can be concluded, for example because the database is down.
+pub async fn try_source(database: SocketAddr) -> Option<Result<(), Obstacle>> {
+    let server = accepting_socket(database).await?;
+    if attempt(database).await?.is_ok() {
+        return Some(Ok(()));
+    }
+    let had_room = accepting_socket(database).await == Some(server);
+    let result = attempt(database).await?;
+    (had_room && accepting_socket(database).await == Some(server)).then_some(result)
+}
+
+/// Returns the inode of the database's listening socket, unless its queue is full.
+pub(super) async fn accepting_socket(database: SocketAddr) -> Option<u64> {
+    let mut sockets = run_blocking(|| tcp::sockets(StateFlags::LISTEN))
+        .await
+        .ok()?;
+    sockets.retain(|it| it.is_at(database.ip(), database.port()) && it.has_room());
+    sockets.iter().map(tcp::Socket::inode).min()
+}
+
+async fn attempt(database: SocketAddr) -> Option<Result<(), Obstacle>> {
+    let socket = match database {
+        SocketAddr::V4(_) => TcpSocket::new_v4().ok()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6().ok()?,
+    };
+    // The IPv6 address exists only once a listener has run.
+    socket.bind((fence_source(database.ip()), 0).into()).ok()?;
+    let source = socket.local_addr().ok()?;
+    let Ok(Ok(_open)) = timeout(CONNECT_TIMEOUT, socket.connect(database)).await else {
+        return Some(Err(Obstacle::Filtered(database)));
+    };
+    if tcp::is_established(database, source) {
+        return Some(Ok(()));
+    }
+    let open = run_blocking(|| tcp::sockets(StateFlags::ESTABLISHED | StateFlags::SYN_RECV));
+    if open.await.ok()?.iter().any(|it| it.remote() == source) {
+        return Some(Ok(()));
+    }
+    tcp::is_established(source, database).then_some(Err(Obstacle::Translated(database)))
+}

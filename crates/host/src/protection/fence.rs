@@ -1,0 +1,238 @@
+//! Keeps the fence from becoming the outage (R18): tries it, lets the restart's own commands finish,
+//! steps aside, and reviews a fence that outlasts the host's attempts.
+
+use std::time::Duration;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::data::fence::{Cause, Review, Terms, review};
+use aegis_updates_core::data::reading::Amount;
+use aegis_updates_core::data::replication::Note;
+use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_core::host_machine::HealthProbe;
+use tokio::time::{sleep, timeout};
+
+use super::Protector;
+use super::peers::local_settings;
+use super::replay::POLL_INTERVAL;
+use super::session::Session;
+use super::state::State;
+use crate::helper::Job;
+use crate::helper::listener::{Obstacle, try_source};
+use crate::process::proc;
+use crate::process::tcp::{self, StateFlags};
+use crate::storage::files::run_blocking;
+use crate::system::boot_clock;
+
+/// A listener of version 0.4.0 never confirms new terms.
+const TERMS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Returns what would keep the daemon from the database at `host:port` behind a fence.
+pub async fn find_obstacle(address: &str) -> Option<Obstacle> {
+    let settings = local_settings(address, None).await.ok();
+    let database = settings.filter(|it| it.refuses_clients)?.database;
+    try_source(database).await?.err()
+}
+
+impl Session<'_> {
+    pub(super) async fn check_source(&self) -> Result<(), Unknown> {
+        let Protector {
+            adapter,
+            address,
+            helper,
+            ..
+        } = self.protector;
+        // A host that cannot install the rules does not need the address.
+        if adapter.can_refuse_clients()
+            && let Some(obstacle) = find_obstacle(address).await
+            && helper.run::<()>(Job::ProbeListener).await.is_ok()
+        {
+            return Err(Unknown::unavailable(obstacle.to_string()));
+        }
+        Ok(())
+    }
+}
+
+impl Protector {
+    /// Whether a listener keeps clients from the database.
+    pub fn shuts_clients_out(&self) -> bool {
+        self.control().shuts_clients_out()
+    }
+
+    /// Records the result of `Host::is_restart_progressing`.
+    pub fn note_progress(&self, is_progressing: bool) {
+        if self
+            .memory
+            .is_progressing
+            .send_replace(Some(is_progressing))
+            != Some(is_progressing)
+        {
+            self.control().set_given_up(!is_progressing);
+        }
+    }
+
+    pub fn has_given_up(&self) -> bool {
+        *self.memory.is_progressing.borrow() == Some(false)
+    }
+
+    /// Returns why clients are still shut out, although the host has given up.
+    pub fn fence_cause(&self) -> Option<Cause> {
+        let cause = self.memory.fence_cause.borrow().map(|(cause, _)| cause);
+        cause.filter(|_| self.has_given_up() && self.shuts_clients_out())
+    }
+
+    /// Lets clients in if the host has given up and the fence protects nothing. Called every second.
+    pub async fn review_fence(&self, probe: &HealthProbe) -> Result<(), Unknown> {
+        if !self.has_given_up() || !self.shuts_clients_out() {
+            self.memory.fence_cause.send_replace(None);
+            return Ok(());
+        }
+        let (now_ms, earlier) = (boot_clock::now_ms(), *self.memory.fence_cause.borrow());
+        let earlier = earlier.map(|(cause, since_ms)| (cause, now_ms - since_ms));
+        match review(
+            &State::load(&self.helper).await?.records,
+            &probe.database,
+            probe.responds(),
+            earlier,
+        ) {
+            Review::Keep(cause) if earlier.is_some_and(|it| it.0 == cause) => {}
+            Review::Keep(cause) => {
+                self.memory.fence_cause.send_replace(Some((cause, now_ms)));
+            }
+            // A new attempt ends `has_given_up` before it takes this lock.
+            Review::LetIn => {
+                if let Ok(_lock) = self.memory.lock.try_lock()
+                    && self.has_given_up()
+                {
+                    tracing::warn!("letting clients in, although the data is not checked");
+                    // A release alone would leave the fence up while the database is unhealthy.
+                    let changed = self.change_terms(Terms::Peers).await;
+                    return self.control().release().and(changed);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the last comparison failed only because the database refused to serve some data.
+    pub async fn lacks_only_access(&self) -> bool {
+        let restart = State::load(&self.helper).await.map(|it| it.records.restart);
+        let missing = restart
+            .ok()
+            .flatten()
+            .map_or_else(Vec::new, |it| it.missing);
+        !missing.is_empty()
+            && missing
+                .iter()
+                .all(|it| matches!(it.amount, Amount::NotServed { .. }))
+    }
+
+    /// Lets the unit's `ExecStop=` reach a verified database. An unverified one must take no write,
+    /// because its rollback would then need consent.
+    pub async fn admit_stop_command(&self) {
+        if self.shuts_clients_out()
+            && let Some(group) = self.process.stop_command_group().await
+            && State::load(&self.helper)
+                .await
+                .is_ok_and(|it| !it.records.has_started())
+            && let Err(why) = self.change_terms(Terms::Except(group)).await
+        {
+            tracing::warn!(%why, "cannot let ExecStop= reach the database");
+            self.end_admission().await;
+        }
+    }
+
+    /// Waits for the fence that follows `admit_stop_command`. Until then, there is none.
+    pub async fn end_admission(&self) {
+        if matches!(self.control().terms(), Terms::Except(_))
+            && let Err(why) = self.change_terms(Terms::Everyone).await
+        {
+            tracing::warn!(%why, "cannot raise the fence again after the stop");
+        }
+    }
+
+    /// Fails the connections of a command that runs before the database does, as a closed port would.
+    /// That command and the listener would otherwise wait for each other.
+    pub async fn unblock_commands(&self) -> Result<(), Unknown> {
+        let control = self.control();
+        if !control.is_running() {
+            return Ok(());
+        }
+        let port = self
+            .address
+            .rsplit(':')
+            .next()
+            .and_then(|it| it.parse().ok());
+        let open = run_blocking(|| tcp::sockets(StateFlags::SYN_SENT | StateFlags::ESTABLISHED));
+        let mut sockets = open.await.unwrap_or_default();
+        sockets.retain(|it| {
+            Some(it.remote().port()) == port && super::sources::is_local(it.remote().ip())
+        });
+        if sockets.is_empty() {
+            return Ok(());
+        }
+        let blocks_stop = control.shuts_clients_out() && control.terms() == Terms::Everyone;
+        let Some(command) = self.process.awaited_command(blocks_stop).await else {
+            return Ok(());
+        };
+        // Another node on this machine may have the same port.
+        let state = State::load(&self.helper).await?;
+        let bind = local_settings(&self.address, state.last_launch())
+            .await?
+            .bind;
+        sockets.retain(|it| bind.is_unspecified() || it.remote().ip() == bind);
+        let mut inodes = Vec::from_iter(sockets.iter().map(tcp::Socket::inode));
+        let inodes = run_blocking(move || {
+            let tree = proc::process_trees(&[command]).unwrap_or_default();
+            inodes.retain(|inode| {
+                tree.iter()
+                    .any(|pid| proc::holds_any_socket(*pid, &[*inode]))
+            });
+            inodes
+        });
+        match inodes.await {
+            inodes if inodes.is_empty() => Ok(()),
+            inodes => self.helper.run(Job::ResetSockets(inodes)).await,
+        }
+    }
+
+    /// Removes the rules for a start of `binary` on its own files.
+    pub async fn step_aside(&self, binary: Digest) -> Result<(), Unknown> {
+        let session = Session::open(self).await?;
+        let is_ready = session.state.records.can_start_on_own_files(binary);
+        let coverage = session.state.restart_coverage.as_ref();
+        let Some(coverage) = coverage.filter(|_| is_ready && self.control().is_running()) else {
+            return Ok(());
+        };
+        tracing::warn!("starting the previous binary without the firewall rules");
+        if !coverage.listener.peers.is_empty() {
+            let mut record = self.lock_record().await?;
+            record.note([Note::SteppedAside]);
+            // On a full disk, the loss is reported from memory.
+            let _ = record.save().await;
+        }
+        self.change_terms(Terms::Nobody).await
+    }
+
+    /// Stores the peers' writes again after `step_aside`.
+    pub async fn step_back(&self, has_started: bool) -> Result<(), Unknown> {
+        if self.control().terms() != Terms::Nobody {
+            return Ok(());
+        }
+        self.change_terms(Terms::Peers).await?;
+        let mut session = Session::open(self).await?;
+        session.state.has_stepped_aside = has_started;
+        session.persist().await
+    }
+
+    async fn change_terms(&self, terms: Terms) -> Result<(), Unknown> {
+        let control = self.control();
+        control.set_terms(&terms)?;
+        let confirmed = async {
+            while control.terms_in_effect() != terms && control.is_running() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let confirmed = timeout(TERMS_TIMEOUT, confirmed).await;
+        confirmed.map_err(|_| Unknown::failed("the write listener has not changed its rules"))
+    }
+}
