@@ -16,7 +16,7 @@ use super::failures::{adapter_failure, process_failure, timed_out};
 use super::hooks::HookPhase;
 use super::{Executor, handover};
 use crate::adapter::{self, RejoinEvidence};
-use crate::process::{active_clients, recent_senders, running_requests};
+use crate::process::{active_clients, idle_clients, recent_senders, running_requests};
 use crate::protection::sources::is_local;
 use crate::storage::files::run_blocking;
 
@@ -27,6 +27,8 @@ const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A connection from a peer's host that still sends this long after the drain is taken for a replica,
 /// which sends acknowledgements continuously. By then, a balancer on that host has stopped sending.
 const REPLICA_AFTER: Duration = Duration::from_secs(2);
+/// A balancer keeps idle connections open. If one is used after all, the fence lets its request finish.
+const BALANCER_IDLE_MS: u32 = 200;
 /// Aegis's peers only display its drain mark, so a slow peer must neither fail nor prolong the drain.
 const DRAIN_MARK_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -192,6 +194,11 @@ impl Executor {
                 first = &first - &senders.unwrap_or_default();
             }
             clients.retain(|it| only.is_none_or(|only| only.contains(&it.ip().to_canonical())));
+            if only.is_some()
+                && let Ok(idle) = run_blocking(move || idle_clients(port, BALANCER_IDLE_MS)).await
+            {
+                clients.retain(|it| !idle.contains(it));
+            }
             let connection_count = count_awaited(&clients, &first, &peers);
             if connection_count == 0 {
                 return Ok(EffectOutput::Nothing);

@@ -22,6 +22,12 @@ pub(crate) fn idle_connections(port: u16) -> io::Result<BTreeSet<u64>> {
     Ok(connections(port, is_idle)?.map(|it| it.inode()).collect())
 }
 
+/// Like `idle_connections`, but returns the clients whose last response is `for_ms` old.
+pub(crate) fn idle_clients(port: u16, for_ms: u32) -> io::Result<BTreeSet<SocketAddr>> {
+    let is_idle = move |it: Traffic| it.sent_ago_ms >= for_ms && !it.is_in_request(false);
+    Ok(connections(port, is_idle)?.map(|it| it.remote()).collect())
+}
+
 /// Returns the clients that have sent data to local port `port` within the last `period`.
 pub(crate) fn recent_senders(port: u16, period: Duration) -> io::Result<BTreeSet<SocketAddr>> {
     let has_sent = |it: Traffic| u128::from(it.received_ago_ms) < period.as_millis();

@@ -61,7 +61,7 @@ pub use self::change::{ChangeError, ServiceChange, ServiceNeeds};
 pub use self::declared::{Declared, Hidden, UnitStart};
 pub use self::external::ExternalManager;
 pub(crate) use self::external::INSPECTION_MAX;
-pub(crate) use self::idle::{is_computing, recent_senders, running_requests};
+pub(crate) use self::idle::{idle_clients, is_computing, recent_senders, running_requests};
 use self::launch::Launch;
 pub use self::stop::{StopMethod, StopSignal};
 use crate::storage::digests::{DigestCache, KnownDigest};

@@ -157,7 +157,10 @@ impl Session<'_> {
         let carried = self.read_export().await?;
         let mut imported = Ok(());
         if parts.secrets > 0 {
-            imported = aegis.import_secrets(&carried.secrets).await;
+            let control = self.protector.control();
+            let fence = control.fence();
+            let is_fenced = || fence.is_some() && control.fence() == fence;
+            imported = aegis.import_secrets(&carried.secrets, is_fenced).await;
             // The leader must learn of a sealed vault before it takes the next node.
             let refusal = imported.clone().err().filter(|why| !why.is_interruption());
             self.protector.memory.import_refusal.send_replace(refusal);

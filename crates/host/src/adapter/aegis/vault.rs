@@ -8,6 +8,7 @@ use std::path::Path;
 
 use aegis_updates_core::data::reading::Items;
 use aegis_updates_core::data::unknown::Unknown;
+use futures_util::future::try_join_all;
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -17,6 +18,7 @@ use super::count::{bad_response, encode_path_segment};
 
 pub(crate) const VAULT_MODEL: &str = "vault";
 pub(crate) const TRANSIT_KEYS: &str = "transit keys";
+const CONCURRENT_READS: usize = 4;
 const SECRETS_PATH: &str = "/api/v1/vault/secrets";
 /// `{"secrets":{}}`, with the nonce and the tag of its encryption.
 const EMPTY_VAULT_BYTES: u64 = 42;
@@ -87,8 +89,10 @@ impl Aegis {
         self.forget_session();
         let mut secrets = Secrets::default();
         let mut unread = Vec::new();
-        for name in self.list_secrets().await?.into_iter().take(limit) {
-            match self.read_secret(&name).await? {
+        let mut names = self.list_secrets().await?;
+        names.truncate(limit);
+        for (value, name) in self.read_each(&names).await?.into_iter().zip(names) {
+            match value {
                 Some(value) => drop(secrets.0.insert(name, value)),
                 None => unread.push(name),
             }
@@ -108,24 +112,41 @@ impl Aegis {
         Ok(secrets)
     }
 
-    /// Writes the secrets that the server lacks, and reads each one back.
-    pub async fn import_secrets(&self, secrets: &Secrets) -> Result<(), Unknown> {
-        if self.vault_status().await?.sealed {
+    /// Writes the secrets that the server lacks, and reads them back. Unless it `is_fenced`, a client may
+    /// add any of them meanwhile.
+    pub async fn import_secrets(
+        &self,
+        secrets: &Secrets,
+        is_fenced: impl Fn() -> bool,
+    ) -> Result<(), Unknown> {
+        let status = self.vault_status().await?;
+        if status.sealed {
             return Err(Unknown::sealed());
         }
+        let (mut has_only_ours, mut written) = (status.secret_count == 0, Vec::new());
+        // Simultaneous writes would share the vault's temporary file.
         for (name, value) in &secrets.0 {
-            if self.read_secret(name).await?.is_some() {
-                continue;
-            }
-            self.call_secret(Method::PUT, name, Some(&json!({ "value": value })))
-                .await?;
-            if self.read_secret(name).await?.is_none() {
-                return Err(bad_response(
-                    "the vault does not keep an imported secret".to_owned(),
-                ));
+            has_only_ours &= is_fenced();
+            if has_only_ours || self.read_secret(name).await?.is_none() {
+                self.call_secret(Method::PUT, name, Some(&json!({ "value": value })))
+                    .await?;
+                written.push(name.clone());
             }
         }
-        Ok(())
+        match self.read_each(&written).await?.contains(&None) {
+            true => Err(bad_response(
+                "the vault does not keep an imported secret".to_owned(),
+            )),
+            false => Ok(()),
+        }
+    }
+
+    async fn read_each(&self, names: &[String]) -> Result<Vec<Option<String>>, Unknown> {
+        let mut values = Vec::new();
+        for names in names.chunks(CONCURRENT_READS) {
+            values.extend(try_join_all(names.iter().map(|it| self.read_secret(it))).await?);
+        }
+        Ok(values)
     }
 
     async fn list_secrets(&self) -> Result<Vec<String>, Unknown> {

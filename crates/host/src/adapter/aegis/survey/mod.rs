@@ -271,8 +271,8 @@ fn always_saved() -> [String; 3] {
 fn has_no_ttl(data: &DataDir) -> bool {
     let search = |text: &[u8]| {
         Json::of(text)?;
-        let mut ttls = std::str::from_utf8(text).ok()?.split("\"ttl\":").skip(1);
-        Some(ttls.all(|rest| rest.starts_with("null")))
+        let mut ttls = memchr::memmem::find_iter(text, b"\"ttl\":");
+        Some(ttls.all(|at| text[at..].starts_with(b"\"ttl\":null")))
     };
     let file = settled::read(data, KEYS.file(), Extent::Whole, search);
     file.ok().flatten().and_then(|it| it.content) == Some(true)
