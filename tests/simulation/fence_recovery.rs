@@ -1,6 +1,7 @@
 //! Simulation seeds on hosts where the fence gets in the way (R18). Every fence must end, unless it
 //! protects data and `status` says so.
 
+use aegis_updates_cli::commands::status::screen;
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::simulation::config::{WorldConfig, fixed_config};
@@ -11,6 +12,7 @@ use aegis_updates_testbed::simulation::random::Random;
 use aegis_updates_testbed::simulation::world::World;
 
 use crate::operator_recovery::explain_on_leader;
+use crate::scenarios::screens::summary;
 
 /// Longer than a host repeats its checks.
 const IDLE_MS: u64 = 100_000;
@@ -143,6 +145,8 @@ fn fence_around_an_unverified_binary_stays_and_is_explained() {
     world.config.faults_end_ms = 0;
     check_fences(&mut world);
     assert!(world.members.iter().any(|it| it.host.data.fence.is_some()));
+    let text = screen(&summary(&world, true), false).join("\n");
+    assert!(text.contains("keeps clients out"), "{text}");
     assert!(
         !world.oracle.has_violation(),
         "{:?}",

@@ -29,7 +29,7 @@ mod release_slot;
 mod retried_nodes;
 mod rollback_progress;
 mod rollback_while_down;
-mod screens;
+pub mod screens;
 mod skipped_nodes;
 mod stale_evidence;
 mod unhealthy_after_completion;

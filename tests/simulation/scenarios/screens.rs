@@ -45,7 +45,7 @@ const WIDTH: usize = 100;
 
 /// Builds the status summary that the leader would return now. If `has_leader` is false, builds
 /// that of a member that knows of no leader.
-fn summary(world: &World, has_leader: bool) -> Summary {
+pub fn summary(world: &World, has_leader: bool) -> Summary {
     let leader = world.log.leader.expect("there is a leader");
     let view = world.view(leader);
     let state = &world.member(leader).state;

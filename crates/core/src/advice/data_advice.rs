@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use super::remedy::Remedy;
-use super::wait::{Help, Wait, WaitKind};
+use super::wait::{CLIENTS_SHUT_OUT, Help, Wait, WaitKind};
 use super::wait_reasons::{DATA_LOSS_PENDING, DATA_LOST};
 use super::{degraded, paused};
 use crate::base::ids::NodeName;
@@ -32,7 +32,6 @@ use crate::state_machine::state::State;
 
 /// The code of the wait for a node that is out of rotation because it lacks data.
 const DATA_MISSING: &str = "data_missing";
-const CLIENTS_SHUT_OUT: &str = "clients_shut_out";
 
 /// Puts the waits for missing and lost data before all others. No plan or other wait hides them.
 pub(super) fn add_waits(state: &State, view: &ClusterView, waits: &mut Vec<Wait>) {
@@ -50,6 +49,7 @@ pub(super) fn add_waits(state: &State, view: &ClusterView, waits: &mut Vec<Wait>
         if let Some(cause) = sample(view, name).and_then(Cause::find_in)
             && !waits
                 .iter()
+                .filter(|it| it.kind != WaitKind::Passing)
                 .any(|it| it.subject.as_deref() == Some(name.as_str()) && it.detail.contains(cause))
         {
             // The plan's own wait has the commands.

@@ -10,6 +10,7 @@ use crate::base::ids::{NodeName, PlanId};
 
 /// The command that saves a join token in a file that only its owner can read.
 pub(super) const JOIN_TOKEN_COMMAND: &str = "(umask 077; aegis-updates cluster join-token > FILE)";
+pub(super) const CLIENTS_SHUT_OUT: &str = "clients_shut_out";
 
 /// A condition that a plan is waiting for, or that needs an operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -127,6 +128,11 @@ impl Wait {
     /// Returns whether the condition is a safety check that blocks a plan.
     pub fn is_gate(&self) -> bool {
         self.code.starts_with("gate_")
+    }
+
+    /// Returns whether the condition explains why a host shuts clients out.
+    pub fn explains_fence(&self) -> bool {
+        self.code == CLIENTS_SHUT_OUT
     }
 
     /// Attributes the condition to `plan`, for use when several plans are active.

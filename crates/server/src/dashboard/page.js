@@ -151,7 +151,8 @@ function command(help) {
 }
 
 function showWaits({ verdict, waits }) {
-  const shown = waits.filter((wait) => wait.code !== "not_approved" && (wait.kind !== "passing" || wait.left_ms != null));
+  const shown = waits.filter((wait) => wait.code !== "not_approved"
+    && (wait.kind !== "passing" || wait.left_ms != null || wait.code === "clients_shut_out"));
   const parts = shown.slice(0, WAITS_SHOWN).map((wait, number) => {
     // The headline says the first one already.
     const said = verdict === "attention" && number === 0 ? [] : [line(sentence(wait)), ...logExcerpt(wait.detail)];

@@ -151,7 +151,10 @@ fn plain_screen(summary: &Summary) -> Vec<String> {
     // ATTENTION headline does not name the checks that block a plan, so show those too.
     let blocks_plan = |wait: &Wait| summary.verdict == Verdict::Attention && wait.is_gate();
     let is_hidden = |wait: &&Wait| {
-        wait.kind == WaitKind::Passing && wait.left_ms.is_none() && !blocks_plan(wait)
+        wait.kind == WaitKind::Passing
+            && wait.left_ms.is_none()
+            && !blocks_plan(wait)
+            && !wait.explains_fence()
     };
     let listed: Vec<&Wait> = summary
         .waits

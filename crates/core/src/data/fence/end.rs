@@ -10,7 +10,7 @@ use crate::fleet::view::Sample;
 const KEEPS_OUT: &str = "aegis-updates keeps clients out of this database";
 /// How long `verify` gets to end the fence. It imports the secrets first.
 const CHECK_WAIT_MS: u64 = 45_000;
-const ROLL_BACK: &str = "To end that, run `aegis-updates rollback`";
+const ROLL_BACK: &str = "If this lasts over a minute, run `aegis-updates rollback`";
 
 /// Why a host that has given up still shuts clients out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
