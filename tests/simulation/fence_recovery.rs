@@ -153,3 +153,13 @@ fn fence_around_an_unverified_binary_stays_and_is_explained() {
         world.oracle.violation()
     );
 }
+
+#[test]
+fn fence_in_a_crash_loop_asks_for_no_operator_without_a_command() {
+    let world = crate::data_recovery::simulate(920, false);
+    assert!(
+        !world.oracle.has_violation(),
+        "{:?}",
+        world.oracle.violation()
+    );
+}

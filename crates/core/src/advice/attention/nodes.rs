@@ -6,6 +6,7 @@ use crate::advice::wait_reasons::Wait;
 use crate::advice::{degraded, down_hosts, mixed_versions, wait_reasons};
 use crate::base::ids::NodeName;
 use crate::base::limits::{HEALTH_AGE_MAX, STUCK_AFTER};
+use crate::data::fence::Cause;
 use crate::data::status::DataStatus;
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host, Liveness, Sample};
@@ -37,7 +38,9 @@ pub(super) fn node_wait(state: &State, view: &ClusterView, node: &Node) -> Optio
     if let Some(detail) = &node.drift {
         return Some(wait_reasons::drifted(name, detail));
     }
-    if let Some(detail) = &sample.remarks.problem {
+    if let Some(detail) = &sample.remarks.problem
+        && !Cause::needs_no_operator(detail)
+    {
         return Some(wait_reasons::host_trouble(name, detail));
     }
     if node.marked_down.is_some() {

@@ -39,6 +39,13 @@ impl Cause {
         );
     }
 
+    /// Whether a healthy database's `problem` is only a fence that its host is about to review.
+    pub(crate) fn needs_no_operator(problem: &str) -> bool {
+        [Self::NoResponse, Self::Checking]
+            .iter()
+            .any(|it| it.to_string() == problem)
+    }
+
     /// Returns the text that `add_to` has added.
     pub fn find_in(sample: &Sample) -> Option<&str> {
         let mut texts = sample
