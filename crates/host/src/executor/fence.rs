@@ -33,7 +33,7 @@ impl Executor {
         }
     }
 
-    /// Starts them once clients are let in. Any earlier, they could fail for good.
+    /// Starts them once clients are let in. An earlier start could leave them failed.
     pub(super) async fn start_dependents(&self) -> Result<(), Error> {
         let Ok(_lock) = self.dependents_lock.try_lock() else {
             return Ok(());
