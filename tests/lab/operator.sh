@@ -7,11 +7,15 @@ FAST=(--soak 1s --drain-grace 0s --ready-settle 0s)
 [ ! -d /opt/Added ] || { NAMES[8001]=Added; PORTS+=' 8001'; }
 
 uses_pm2() { [ -e $ECOSYSTEM ]; }
+usual_env() { if grep -qs env_production $ECOSYSTEM; then echo '--env production'; fi; }
+with_usual_env() { sed "/--env /!s/ --only / $(usual_env)&/g"; }
+pm2_from_file() { as_aegis "cd ${ECOSYSTEM%/*} && pm2 $1 $ECOSYSTEM ${*:2} $(usual_env) && pm2 save" > /dev/null; }
 is_adopted() { compgen -G '/var/lib/aegis-updates*/member.json' > /dev/null; }
 has_data() { [ -d "/opt/${NAMES[$1]}/data" ]; }
 service_of() { echo "aegis-${NAMES[$1],,}"; }
 version_of() { curl -fsm 2 "localhost:$1/health" | grep -oP '"version":"\K[^"]+' || true; }
 versions() { local port; for port in $PORTS; do echo "$port $(version_of "$port")"; done; }
+has_variable() { grep -qszx "$1" "/proc/$(pid_of "$2")/environ"; }
 each_node() { local port; for port in $PORTS; do "$@" "$port"; done; }
 all_up() { local port; for port in $PORTS; do serves healthy "$port" || return; done; }
 daemons() { local names=("${NAMES[@],,}"); systemctl --quiet "$@" "${names[@]/#/aegis-updates@}"; }
@@ -23,7 +27,8 @@ api() { curl -fsm 10 "localhost:$1/api/v1/$2" "${@:3}"; }
 
 # The text is repetitive, so the newer Aegis stores the document in a form that the older one cannot read.
 write_records() { # PORT
-    has_data "$1" || return 0
+    # A node in memory gets a key that it may lose, so that its restart needs consent.
+    has_data "$1" || { api "$1" kv/keys --json '{"key": "cached", "value": 1}'; return; }
     local id=${EPOCHREALTIME/./} text
     text=$(printf 'a usual order %.0s' {1..40})
     api "$1" documents/collections --json '{"name": "orders"}' || true
@@ -45,13 +50,18 @@ check_records() { if each_node missing_records | grep .; then echo 'these record
 
 start_from_file() {
     touch changed-by-hand
-    if uses_pm2; then as_aegis "pm2 delete all && pm2 start $ECOSYSTEM && pm2 save" > /dev/null; else databases restart; fi
+    if uses_pm2; then as_aegis 'pm2 delete all' > /dev/null && pm2_from_file start; else databases restart; fi
+}
+
+restart_all() {
+    touch changed-by-hand
+    if uses_pm2; then as_aegis 'pm2 restart all' > /dev/null; else databases restart; fi
 }
 
 restart_from_file() { # PORT
     touch changed-by-hand
     if uses_pm2; then
-        as_aegis "pm2 restart $ECOSYSTEM --only $(service_of "$1") --update-env && pm2 save" > /dev/null
+        pm2_from_file restart --only "$(service_of "$1")" --update-env
     else
         systemctl daemon-reload
         systemctl restart "$(service_of "$1")"
@@ -68,6 +78,27 @@ edit_setting() {
     grep -qzxF "$(grep -oP 'AxonML --peers \K\S+' $file)" "/proc/$(pid_of 7001)/cmdline"
 }
 
+# Adds a variable to a node's file, and prints it. With `env_production`, it also changes a value there.
+add_variable() {
+    local name=ADDED_$EPOCHSECONDS
+    if ! uses_pm2; then
+        sed -i "s/^Environment=/&$name=production /" /etc/systemd/system/aegis-axonml.service
+        systemctl daemon-reload
+    elif [ -n "$(usual_env)" ]; then
+        sed -i "/aegis-axonml/{s/env: {/&$name: 'development', /; s/REVISION: '/$name: 'production', &1/}" $ECOSYSTEM
+    else
+        sed -i "/aegis-axonml/s/env: {/&$name: 'production', /" $ECOSYSTEM
+    fi
+    echo "$name=production"
+}
+
+edit_variable() {
+    local variable
+    variable=$(add_variable)
+    restart_from_file 7001
+    has_variable "$variable" 7001
+}
+
 # tar exits with 1 if a file changed while it was read.
 archive_data() { as_aegis 'tar -cPf backup.tar /opt/*/data' || [ $? = 1 ]; }
 chown_data() { chown -R aegis: /opt/*/data; }
@@ -76,11 +107,10 @@ chown_parent() { chown -R aegis: "${NAMES[@]/#//opt/}"; }
 runs_file() { cmp "$1" "/proc/$(pid_of "$2")/exe"; }
 
 upgrade_by_hand() {
-    touch changed-by-hand
     if [ -e leave.log ]; then follow_remaining_steps; fi
     { cat "/releases/$NEW"; echo "$EPOCHREALTIME"; } > own-build
     install own-build "$SHARED"
-    if uses_pm2; then as_aegis 'pm2 restart all' > /dev/null; else databases restart; fi
+    restart_all
     within 30 all_up
     # A failed plan may have moved any one node to its private copy.
     local port
@@ -100,7 +130,7 @@ add_node() {
     install -d -o aegis /opt/Added
     if uses_pm2; then
         sed -i "\$i {name: 'aegis-added', script: '$SHARED', args: '$arguments', cwd: '/opt/Added', env: {LD_PRELOAD: '/opt/aegis/hook.so'}}," $ECOSYSTEM
-        as_aegis "pm2 start $ECOSYSTEM --only aegis-added && pm2 save" > /dev/null
+        pm2_from_file start --only aegis-added
     else
         unit aegis-added User=aegis Restart=always RestartSec=5 WorkingDirectory=/opt/Added Environment=LD_PRELOAD=/opt/aegis/hook.so \
             "ExecStart=$SHARED $arguments" '[Install]' WantedBy=multi-user.target
@@ -113,6 +143,27 @@ add_node() {
     within 20 status_has ' added [0-9.]* serving'
 }
 
+# Layouts
+
+change_layout() { # FUNCTION…
+    local change
+    for change; do "$change"; done
+    systemctl daemon-reload
+    start_from_file
+    rm changed-by-hand
+    within 30 all_up
+}
+
+add_env_sections() { sed -i "s/env: {/env_production: {MODE: 'production', REVISION: '1'}, &MODE: 'development', /" $ECOSYSTEM; }
+
+use_relative_paths() {
+    if uses_pm2; then
+        sed -i "s| cwd: '[^']*',||; s|'${ECOSYSTEM%/*}/|'./|; s|--data-dir /opt|--data-dir ..|" $ECOSYSTEM
+    else
+        sed -i 's|--data-dir /opt/[^/]*/|--data-dir |' /etc/systemd/system/aegis-*.service
+    fi
+}
+
 # Gives the units systemd's default restart delay, an alert on failure, and a `chown -R` before each start.
 customize_units() {
     printf '%s\n' '[Service]' Type=oneshot 'ExecStart=/bin/sh -c "echo %i >> /var/tmp/alerts"' > /etc/systemd/system/alert@.service
@@ -121,7 +172,6 @@ customize_units() {
         printf '%s\n' '[Unit]' OnFailure=alert@%N.service '[Service]' RestartSec=100ms \
             "ExecStartPre=-+/bin/chown -R aegis: /opt/$name/data" >> "/etc/systemd/system/aegis-${name,,}.service"
     done
-    systemctl daemon-reload
 }
 
 # The commands of aegis-updates
@@ -147,6 +197,7 @@ plan() {
     timeout 200 aegis-updates --yes "$@" 2>&1 | tee plan.log
     local code=${PIPESTATUS[0]}
     if ((code != 0 && code != 11)) && [[ -e changed-by-hand && $* != *--allow-drift* ]] && grep -qe --allow-drift plan.log; then
+        echo allow_drift >> advice
         plan "$@" --allow-drift
     else
         return "$code"
@@ -161,7 +212,12 @@ preview() {
     plan_for_stored_nodes plan preview "$NEW" --rehearse
 }
 
-roll_all() { plan roll "$NEW" --file "/releases/$NEW" "${FAST[@]}"; }
+roll_all() {
+    local code=0
+    plan roll "$NEW" --file "/releases/$NEW" "${FAST[@]}" || code=$?
+    if ((code != 0)) && ! has_data 9090; then type_printed_rolls; else return "$code"; fi
+}
+
 roll_some() { plan roll "$NEW" --file "/releases/$NEW" "${FAST[@]}" "$(without_dashboard)"; }
 roll_bad() { plan_for_stored_nodes roll "$NEW" --file /releases/crashes "${FAST[@]}" --verify-deadline 15s; }
 roll_back() { plan rollback; }
@@ -177,7 +233,7 @@ leave() {
 }
 
 follow_remaining_steps() {
-    sed -n "s|ECOSYSTEM_FILE|$ECOSYSTEM|; s/^  \+//p" leave.log > remaining-steps
+    sed -n "s|ECOSYSTEM_FILE|$ECOSYSTEM|; s/^  \+//p" leave.log | with_usual_env > remaining-steps
     rm leave.log
     local line
     while read -r line; do echo "$line"; bash -c "$line" < /dev/null > /dev/null; done < remaining-steps
@@ -205,6 +261,30 @@ during() { # PLAN COUNT EVENT
     wait $job
 }
 
+is_soaking() { aegis-updates status | grep -i soaking; }
+
+# A node may be down or restarting. Only the acknowledged writes count.
+try_to_write() { write_records "$1" || true; }
+
+reach_soak() { # PLAN
+    local FAST=(--soak 10s --drain-grace 0s --ready-settle 0s)
+    record plan.code "$1" > soak.log 2>&1 &
+    until is_soaking || [ -e plan.code ]; do sleep 0.3; done
+    cat soak.log
+    [ ! -e plan.code ]
+    each_node write_records
+}
+
+finish_soak_after() { # HABIT
+    record event.code "$1"
+    within 30 all_up || true
+    versions
+    each_node try_to_write
+    finish_plan
+}
+
+in_soak() { reach_soak "$1"; finish_soak_after "$2"; }
+
 # Observations
 
 # Saves a command's exit code. A condition such as `||` would disable `set -e` inside the command.
@@ -215,11 +295,16 @@ record() { # FILE COMMAND…
     set -e
 }
 
+as_boolean() { if "$@"; then echo true; else echo false; fi; }
+has_needless_consent() { has_data "$1" && grep -qsiwE "all|${NAMES[$1]}" consent; }
+
 observe_node() {
     local missing is_writable=true
     missing=$(missing_records "$1" | wc -l)
     write_records "$1" || is_writable=false
-    echo "\"$1\": {\"version\": \"$(version_of "$1")\", \"pid\": \"$(pid_of "$1")\", \"missing\": $missing, \"is_writable\": $is_writable}"
+    echo "\"$1\": {\"version\": \"$(version_of "$1")\", \"pid\": \"$(pid_of "$1")\", \"missing\": $missing, \"is_writable\": $is_writable," \
+        "\"has_development_value\": $(as_boolean has_variable '.*=development' "$1")," \
+        "\"has_needless_consent\": $(as_boolean has_needless_consent "$1")}"
 }
 
 # Prints `status`, and then an `Observation` on one line. Also writes new records to each node.
@@ -234,8 +319,9 @@ observe() {
         names_shared=true
     fi
     files=$({ databases cat || true; cat "$SHARED" $ECOSYSTEM "$AEGIS_HOME/.pm2/dump.pm2" || true; find /opt/Aegis-DB; } 2> /dev/null | cksum)
-    touch alerts
+    touch alerts advice
     echo "{\"exit_code\": $(< step.code), \"event_exit_code\": $(cat event.code 2> /dev/null || echo null), \"files\": \"$files\"," \
+        "\"advice\": $(jq -Rnc '[inputs]' advice)," \
         "\"alerts\": $(wc -l < alerts), \"status_names_shared_file\": $names_shared, \"nodes\": {$(each_node observe_node | paste -sd,)}}"
-    rm -f event.code
+    rm -f event.code advice consent
 }

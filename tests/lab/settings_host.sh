@@ -109,7 +109,6 @@ refused() { # PATTERN ARGUMENT…
     [ "$(node_states)" = "$before" ] || problem "a node was drained or restarted: ${*:2}"
 }
 
-has_variable() { grep -qzx "$1" "/proc/$(pid_of "$2")/environ"; }
 has_argument() { grep -qzxe "$1" "/proc/$(pid_of "$2")/cmdline"; }
 has_started() { [ "$(grep -cE 'Starting Aegis Server|error while loading' "/opt/${NAMES[$2]}/log")" = "$1" ]; }
 is_quarantine_empty() { aegis-updates release quarantine -o json | jq -e '.releases == []' > /dev/null; }

@@ -1,10 +1,12 @@
-//! A lab host with Aegis's own layout and the functions of `tests/lab/operator.sh`.
+//! A lab host with Aegis's own layout and the functions of `tests/lab/{operator,advice}.sh`.
 
+use std::fs;
 use std::path::Path;
 
 use crate::host_setups::host::Host;
 use crate::real_aegis::one_host::layout::{Layout, Manager};
-use crate::real_aegis::{NEW, OLD};
+use crate::real_aegis::{NEW, OLD, prebuilt_server};
+use crate::rounds::data::releases::with_hook;
 
 pub struct Machine(Layout);
 
@@ -14,6 +16,7 @@ impl Machine {
         let machine = Self(Layout::boot(manager, in_memory));
         machine.run(&format!("echo OLD={OLD} NEW={NEW} >> /opt/layout.sh"));
         machine.load("operator.sh");
+        machine.load("advice.sh");
         machine
     }
 
@@ -23,6 +26,14 @@ impl Machine {
         self.host()
             .copy(&directory.join(name), &format!("/opt/{name}"));
         self.run(&format!("echo . /opt/{name} >> /opt/layout.sh"));
+    }
+
+    /// Stores `NEW` as `/releases/NAME`, with shell code that runs at each of its starts.
+    pub fn add_release(&self, name: &str, hook: &str) {
+        let binary = fs::read(prebuilt_server(NEW).path).unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, with_hook(&binary, hook)).unwrap();
+        self.host().copy(file.path(), &format!("/releases/{name}"));
     }
 
     pub fn host(&self) -> &Host {

@@ -9,11 +9,15 @@ use crate::rounds::data::pick;
 
 /// The port of the node that `Plan::RollSome` leaves out.
 pub const LEFT_OUT: u16 = 9090;
+/// The port of the node whose settings the operator edits.
+pub const EDITED: u16 = 7001;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Habit {
     StartFromFile,
+    RestartAll,
     EditSetting,
+    EditVariable,
     ArchiveData,
     ChownData,
     ChownParent,
@@ -25,6 +29,7 @@ pub enum Habit {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(clippy::enum_variant_names, reason = "each names a shell function")]
 pub enum Plan {
+    /// If a node in memory blocks this roll, the operator types the printed commands.
     RollAll,
     RollSome,
     /// The release passes its rehearsal, and then crashes at its start.
@@ -47,7 +52,13 @@ pub enum Step {
     SetUp,
     Preview,
     Plan(Plan, Option<Event>),
+    /// A roll, with the habit in its first soak.
+    InSoak(Plan, Habit),
     Habit(Habit),
+    /// The operator edits a variable, runs `restart`, and does what it advises.
+    ApplyEdit,
+    /// The operator edits a key that no plan applies, and types the printed PM2 commands.
+    ApplyEditByHand,
     Leave,
 }
 
@@ -56,6 +67,9 @@ pub struct Script {
     /// The port of a node without `--data-dir`.
     pub in_memory: Option<u16>,
     pub has_custom_units: bool,
+    /// The ecosystem file has `env` for development, and `env_production`.
+    pub has_env_sections: bool,
+    pub has_relative_paths: bool,
     pub steps: Vec<Step>,
 }
 
@@ -69,22 +83,30 @@ impl Script {
         };
         let mut script = Self {
             manager,
-            in_memory: random.percent(25).then_some(LEFT_OUT),
+            in_memory: random.percent(40).then_some(LEFT_OUT),
             has_custom_units: manager == Manager::Systemd && random.percent(50),
+            has_env_sections: manager == Manager::Pm2 && random.percent(60),
+            has_relative_paths: random.percent(50),
             steps: vec![Step::SetUp],
         };
         if random.percent(40) {
             script.add_habit(random);
         }
-        if random.percent(40) {
+        if random.percent(30) {
             script.steps.push(Step::Preview);
         }
-        let mut previous = None;
-        for _ in 0..2 {
-            previous = Some(script.add_plan(random, previous));
-            script.add_habit(random);
-            script.add_habit(random);
+        if random.percent(50) {
+            script.add_edit(random);
         }
+        if random.percent(40) {
+            // The habit may get the release quarantined, so no second plan follows.
+            script.add_soak(random);
+        } else {
+            let first = script.add_plan(random, None);
+            script.add_habit(random);
+            script.add_plan(random, Some(first));
+        }
+        script.add_habit(random);
         if random.percent(35) {
             let start = pick(random, &[Habit::Reboot, Habit::StartFromFile]);
             script.steps.push(Step::Leave);
@@ -95,11 +117,35 @@ impl Script {
         script
     }
 
+    fn add_edit(&mut self, random: &mut Random) {
+        let mut edits = vec![Step::ApplyEdit, Step::Habit(Habit::EditVariable)];
+        if self.manager == Manager::Pm2 {
+            edits.push(Step::ApplyEditByHand);
+        }
+        self.steps.push(pick(random, &edits));
+    }
+
+    fn add_soak(&mut self, random: &mut Random) {
+        let plan = if self.in_memory.is_some() {
+            Plan::RollSome
+        } else {
+            pick(random, &[Plan::RollAll, Plan::RollSome])
+        };
+        let habits = [
+            Habit::StartFromFile,
+            Habit::StartFromFile,
+            Habit::RestartAll,
+            Habit::Reboot,
+        ];
+        self.steps.push(Step::InSoak(plan, pick(random, &habits)));
+    }
+
     fn add_habit(&mut self, random: &mut Random) {
         let mut habits = vec![
             Habit::StartFromFile,
             Habit::StartFromFile,
-            Habit::EditSetting,
+            Habit::RestartAll,
+            pick(random, &[Habit::EditSetting, Habit::EditVariable]),
             Habit::ArchiveData,
             pick(random, &[Habit::ChownData, Habit::ChownParent]),
             Habit::Reboot,
@@ -111,15 +157,14 @@ impl Script {
     }
 
     fn add_plan(&mut self, random: &mut Random, previous: Option<Plan>) -> Plan {
-        let mut plans = vec![Plan::RollBad];
+        let mut plans = vec![Plan::RollBad, Plan::RollAll, Plan::RollAll];
+        // The advice splits this roll into two plans, and `rollback` would undo only the second.
+        let was_split = self.in_memory.is_some() && previous == Some(Plan::RollAll);
         let has_rolled = matches!(previous, Some(Plan::RollAll | Plan::RollSome));
         if !has_rolled {
             plans.extend([Plan::RollSome; 2]);
-        } else if !self.has(Habit::UpgradeByHand) {
+        } else if !self.has(Habit::UpgradeByHand) && !was_split {
             plans.extend([Plan::RollBack; 4]);
-        }
-        if self.in_memory.is_none() {
-            plans.extend([Plan::RollAll; 2]);
         }
         plans.retain(|plan| Some(*plan) != previous);
         let plan = pick(random, &plans);
@@ -143,28 +188,42 @@ impl Script {
 
     /// Returns the steps of an operator without aegis-updates, who upgrades by hand.
     pub fn control_steps(&self) -> Vec<Step> {
-        let steps = self.steps.iter().filter_map(|step| match step {
-            Step::Habit(_) => Some(*step),
-            Step::Plan(Plan::RollAll | Plan::RollSome, _) => {
-                Some(Step::Habit(Habit::UpgradeByHand))
-            }
-            _ => None,
+        let habits = self.steps.iter().flat_map(|step| match *step {
+            Step::Habit(habit) => vec![habit],
+            Step::Plan(Plan::RollAll | Plan::RollSome, _) => vec![Habit::UpgradeByHand],
+            Step::InSoak(_, habit) => vec![Habit::UpgradeByHand, habit],
+            Step::ApplyEdit => vec![Habit::EditVariable],
+            Step::ApplyEditByHand => vec![Habit::StartFromFile],
+            _ => Vec::new(),
         });
-        steps.collect()
+        habits.map(Step::Habit).collect()
+    }
+
+    /// Returns the shell functions that turn Aegis's own layout into this round's.
+    pub fn layout_changes(&self) -> Vec<&'static str> {
+        let changes = [
+            self.has_custom_units.then_some("customize_units"),
+            self.has_env_sections.then_some("add_env_sections"),
+            self.has_relative_paths.then_some("use_relative_paths"),
+        ];
+        changes.into_iter().flatten().collect()
     }
 }
 
 impl Step {
-    /// Returns the step's function in `tests/lab/operator.sh`.
+    /// Returns the step's shell function.
     pub fn function(self) -> String {
         match self {
-            Self::Plan(plan, _) => snake_case(plan),
+            Self::Plan(plan, _) | Self::InSoak(plan, _) => snake_case(plan),
             Self::Habit(habit) => snake_case(habit),
             _ => snake_case(self),
         }
     }
 
     pub fn command(self) -> String {
+        if let Self::InSoak(_, habit) = self {
+            return format!("in_soak {} {}", self.function(), snake_case(habit));
+        }
         let Self::Plan(_, Some(event)) = self else {
             return self.function();
         };
@@ -188,15 +247,19 @@ fn snake_case(variant: impl fmt::Debug) -> String {
     name
 }
 
+pub fn describe(seed: u64) -> String {
+    Script::new(seed).to_string()
+}
+
 impl fmt::Display for Script {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let manager = match self.manager {
             Manager::Pm2 => "PM2",
-            Manager::Systemd if self.has_custom_units => "systemd with custom units",
             Manager::Systemd => "systemd",
         };
         let memory = self.in_memory.map_or("", |_| ", a node in memory");
         let steps = Vec::from_iter(self.steps.iter().map(|step| step.command()));
-        write!(formatter, "{manager}{memory}: {}", steps.join(", "))
+        let host = [vec![manager], self.layout_changes()].concat().join(", ");
+        write!(formatter, "{host}{memory}: {}", steps.join(", "))
     }
 }

@@ -5,6 +5,7 @@ pub mod batch;
 pub mod cli;
 pub mod hosts;
 pub mod isolation;
+pub mod lab;
 pub mod network;
 pub mod recovery;
 pub mod timeline;

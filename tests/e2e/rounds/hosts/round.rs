@@ -9,12 +9,12 @@ use crate::host_setups::host::Host;
 use crate::real_aegis::{NEW, OLD, prebuilt_server};
 use crate::rounds::data::releases::{build_hook_library, with_hook};
 use crate::rounds::harness::batch::Outcome;
-use crate::rounds::harness::hosts::run_tool;
 use crate::rounds::harness::timeline::Timeline;
 
 const FUNCTIONS: &str = "/opt/host/generated_host.sh";
 
-pub fn run(script: &Script) -> Outcome {
+pub fn run(seed: u64) -> Outcome {
+    let script = &Script::new(seed);
     let timeline = Timeline::start();
     let host = boot(script);
     let call = |command: &str| {
@@ -64,8 +64,6 @@ fn next_step(script: &Script, step: Step, ending: Ending) -> Option<Step> {
 }
 
 fn boot(script: &Script) -> Host {
-    fs::create_dir_all("/run/netns").unwrap();
-    run_tool("mount", &["-t", "tmpfs", "tmpfs", "/run/netns"]);
     let host = Host::boot();
     if script.manager == Manager::Pm2 {
         host.install_pm2();

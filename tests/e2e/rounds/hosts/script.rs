@@ -162,6 +162,10 @@ fn choose_commands(random: &mut Random, manager: Manager) -> Vec<(Point, Action)
 }
 
 /// Formats the choices as shell assignments.
+pub fn describe(seed: u64) -> String {
+    Script::new(seed).to_string()
+}
+
 impl fmt::Display for Script {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use super::script::{Event, Habit, LEFT_OUT, Plan, Step};
+use super::script::{EDITED, Event, Habit, LEFT_OUT, Plan, Step};
 use crate::real_aegis::{NEW, OLD};
 
 const ROLLED_BACK: i32 = 11;
@@ -19,6 +19,9 @@ pub struct Node {
     /// The number of acknowledged records that the node does not return.
     missing: usize,
     is_writable: bool,
+    has_development_value: bool,
+    /// An advised `--accept-loss` covered this node, although it has a data directory.
+    has_needless_consent: bool,
 }
 
 /// The host after a step.
@@ -27,6 +30,8 @@ pub struct Observation {
     pub exit_code: i32,
     /// Set if the step's event took place.
     pub event_exit_code: Option<i32>,
+    /// The kinds of advice that the operator followed.
+    pub advice: Vec<String>,
     /// The nodes by port.
     pub nodes: BTreeMap<u16, Node>,
     /// A checksum of the units, PM2's files and the shared binary.
@@ -46,8 +51,11 @@ pub enum Harm {
     NodeDown,
     RecordsLost,
     OlderBinaryStarted,
-    /// A habit started a version that no node ran, and `status` had not warned of it.
+    /// A habit started a version that no node ran or that was rolled back, and `status` had not
+    /// warned of it.
     UnannouncedUpgrade,
+    DevelopmentValueApplied,
+    ConsentTooWide,
     HabitFailed(Habit),
     EventFailed(Event),
     /// A command of aegis-updates failed without cause, or passed a bad release.
@@ -73,10 +81,13 @@ pub fn expected_exit_code(step: Step) -> i32 {
     }
 }
 
-/// Returns each harm with a description. A harm in the control excuses nothing.
-pub fn check_round(history: &History, control: &History) -> Vec<(Harm, String)> {
+/// Returns each harm with a description. The control only helps to explain a harm, and excuses none.
+pub fn check_round(history: &History, control: impl FnOnce() -> History) -> Vec<(Harm, String)> {
     let mut harms = check(history);
-    for (harm, example) in check(control) {
+    if harms.is_empty() {
+        return harms;
+    }
+    for (harm, example) in check(&control()) {
         harms.push((Harm::ControlFailed, format!("{harm:?} at {example}")));
     }
     harms
@@ -107,7 +118,7 @@ fn check(history: &History) -> Vec<(Harm, String)> {
             let found = change.node_harms(*port, node).into_iter();
             harms.extend(found.map(|harm| (harm, format!("{place}, port {port}: {node:?}"))));
         }
-        if let Step::Plan(plan, _) = step {
+        if let Step::Plan(plan, _) | Step::InSoak(plan, _) = step {
             last_plan = Some((*plan, before));
         }
         before = after;
@@ -141,6 +152,9 @@ impl Change<'_> {
         if let (Step::Plan(_, Some(event)), Some(1..)) = (step, after.event_exit_code) {
             harms.push(Harm::EventFailed(event));
         }
+        if let (Step::InSoak(_, habit), Some(1..)) = (step, after.event_exit_code) {
+            harms.push(Harm::HabitFailed(habit));
+        }
         if step == Step::Preview && after.files != before.files {
             harms.push(Harm::PreviewChangedHost);
         }
@@ -157,7 +171,7 @@ impl Change<'_> {
                 self.last_plan.is_some() && self.after.status_names_shared_file
             }
             // The plan cannot distinguish this restart from a crash of the release.
-            Step::Plan(_, Some(Event::RestartUpdatedNode)) => {
+            Step::Plan(_, Some(Event::RestartUpdatedNode)) | Step::InSoak(..) => {
                 self.after.event_exit_code.is_some() && self.after.exit_code == ROLLED_BACK
             }
             _ => false,
@@ -174,6 +188,12 @@ impl Change<'_> {
         let mut harms = Vec::from_iter(self.version_harm(port, &earlier.version, &node.version));
         if node.missing > earlier.missing {
             harms.push(Harm::RecordsLost);
+        }
+        if node.has_development_value && !earlier.has_development_value {
+            harms.push(Harm::DevelopmentValueApplied);
+        }
+        if node.has_needless_consent {
+            harms.push(Harm::ConsentTooWide);
         }
         if node.pid != earlier.pid && !self.may_restart(port) {
             harms.push(Harm::UnplannedRestart);
@@ -192,10 +212,20 @@ impl Change<'_> {
                 (to != expected).then_some(Harm::WrongVersionAfterPlan)
             }
             _ if (from, to) == (NEW, OLD) => Some(Harm::OlderBinaryStarted),
+            // The habit may start the release on any node. After a rollback, `status` must report that.
+            Step::InSoak(plan, _) => match self.after.exit_code {
+                0 => {
+                    (to != self.target_version(plan, port)?).then_some(Harm::WrongVersionAfterPlan)
+                }
+                _ => (to != from && !self.after.status_names_shared_file)
+                    .then_some(Harm::UnannouncedUpgrade),
+            },
             Step::Habit(Habit::UpgradeByHand) => None,
             _ => {
                 let is_in_use = self.before.nodes.values().any(|node| node.version == to);
-                (!is_in_use && !self.before.status_names_shared_file)
+                let undoes_rollback =
+                    to != from && matches!(self.last_plan, Some((Plan::RollBack, _)));
+                ((!is_in_use || undoes_rollback) && !self.before.status_names_shared_file)
                     .then_some(Harm::UnannouncedUpgrade)
             }
         }
@@ -217,8 +247,12 @@ impl Change<'_> {
     fn may_restart(&self, port: u16) -> bool {
         match self.step {
             Step::Plan(plan, _) => self.target_version(plan, port).is_some(),
-            Step::Habit(
-                Habit::StartFromFile | Habit::EditSetting | Habit::UpgradeByHand | Habit::Reboot,
+            Step::ApplyEdit
+            | Step::ApplyEditByHand
+            | Step::Habit(Habit::EditSetting | Habit::EditVariable) => port == EDITED,
+            Step::InSoak(..)
+            | Step::Habit(
+                Habit::StartFromFile | Habit::RestartAll | Habit::UpgradeByHand | Habit::Reboot,
             ) => true,
             _ => false,
         }

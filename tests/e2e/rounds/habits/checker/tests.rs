@@ -48,7 +48,7 @@ impl History {
 
     #[track_caller]
     fn assert_harms(&self, expected: &[Harm]) {
-        let harms = check_round(self, &fresh());
+        let harms = check_round(self, fresh);
         assert_eq!(
             Vec::from_iter(harms.iter().map(|(harm, _)| *harm)),
             expected
@@ -156,7 +156,65 @@ fn side_effects_are_rejected() {
 }
 
 #[test]
-fn harm_in_the_control_fails_the_round() {
-    let control = fresh().then(START, starts(PORT, ""));
-    assert_eq!(check_round(&rolled(), &control)[0].0, Harm::ControlFailed);
+fn harm_in_the_control_is_reported_and_excuses_nothing() {
+    let harmed = || fresh().then(START, starts(PORT, ""));
+    let harms = check_round(&harmed(), harmed);
+    assert_eq!(
+        [harms[0].0, harms[1].0],
+        [Harm::NodeDown, Harm::ControlFailed]
+    );
+}
+
+#[test]
+fn habit_in_a_soak_excuses_only_a_rollback() {
+    const PAUSED: i32 = 13;
+    let habit = Habit::StartFromFile;
+    for (exit_code, event_exit_code, version, missing, harm) in [
+        (0, Some(0), NEW, 0, None),
+        (ROLLED_BACK, Some(0), OLD, 0, None),
+        (ROLLED_BACK, Some(0), OLD, 1, Some(Harm::RecordsLost)),
+        (ROLLED_BACK, Some(0), NEW, 0, Some(Harm::UnannouncedUpgrade)),
+        (ROLLED_BACK, None, OLD, 0, Some(Harm::WrongExitCode)),
+        (PAUSED, Some(0), OLD, 0, Some(Harm::WrongExitCode)),
+        (0, Some(0), OLD, 0, Some(Harm::WrongVersionAfterPlan)),
+        (0, Some(1), NEW, 0, Some(Harm::HabitFailed(habit))),
+    ] {
+        let history = fresh().then(Step::InSoak(Plan::RollSome, habit), |host| {
+            starts(PORT, version)(host);
+            host.nodes.get_mut(&PORT).unwrap().missing = missing;
+            (host.exit_code, host.event_exit_code) = (exit_code, event_exit_code);
+        });
+        history.assert_harms(harm.as_slice());
+    }
+}
+
+#[test]
+fn rollback_must_stick_or_warn() {
+    for (has_warned, harm) in [(true, None), (false, Some(Harm::UnannouncedUpgrade))] {
+        rolled()
+            .then(START, starts(LEFT_OUT, NEW))
+            .then(ROLL_BACK, |host| {
+                starts(PORT, OLD)(host);
+                host.status_names_shared_file = has_warned;
+            })
+            .then(START, starts(PORT, NEW))
+            .assert_harms(harm.as_slice());
+    }
+}
+
+#[test]
+fn harmful_advice_is_rejected() {
+    for step in [Step::ApplyEdit, Step::ApplyEditByHand] {
+        let after = |change: fn(&mut Node)| {
+            fresh().then(step, |host| change(host.nodes.get_mut(&EDITED).unwrap()))
+        };
+        after(|node| node.pid.push('1')).assert_harms(&[]);
+        after(|node| node.version.clear()).assert_harms(&[Harm::NodeDown]);
+        after(|node| node.has_development_value = true)
+            .assert_harms(&[Harm::DevelopmentValueApplied]);
+        after(|node| node.has_needless_consent = true).assert_harms(&[Harm::ConsentTooWide]);
+        fresh()
+            .then(step, starts(LEFT_OUT, OLD))
+            .assert_harms(&[Harm::UnplannedRestart]);
+    }
 }
