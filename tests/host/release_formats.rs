@@ -158,6 +158,13 @@ async fn checksum_is_found_in_any_combination_of_name_form_and_encoding() {
             Some(Digest::of(name.as_bytes())),
             "{path}: {form}"
         );
+        if path.ends_with(".txt") {
+            let other = published_digest(&client, &origin.url(&format!("{round}/other"))).await;
+            assert!(
+                matches!(other, Err(Error::NotPublished { .. })),
+                "{other:?}"
+            );
+        }
         assert!(
             published_digest(&client, &origin.url(&format!("{round}/unlisted")))
                 .await

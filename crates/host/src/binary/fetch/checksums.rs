@@ -44,7 +44,19 @@ pub async fn published_digest(client: &Client, url: &str) -> Result<Digest, Erro
         Err(error) => error,
     };
     let results = join_all(others.map(|list| read_list(client, url, list))).await;
-    results.into_iter().find_map(Result::ok).ok_or(error)
+    // Most names do not exist, which S3 reports as 403. Any other error concerns a file that does.
+    let rank = |result: &Result<Digest, Error>| match result {
+        Ok(_) => 0,
+        Err(Error::OriginRefused { status: 404, .. }) => 4,
+        Err(Error::OriginRefused { status: 403, .. } | Error::WebPage { .. }) => 3,
+        Err(Error::NotPublished { .. }) => 1,
+        Err(_) => 2,
+    };
+    let mut best = Err(error);
+    for result in results {
+        best = std::cmp::min_by_key(best, result, rank);
+    }
+    best
 }
 
 async fn read_list(client: &Client, url: &str, list: &str) -> Result<Digest, Error> {
