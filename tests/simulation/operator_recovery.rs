@@ -342,7 +342,9 @@ fn roll(world: &mut World, version: &str, flags: &[&str]) -> Result<(), String> 
     let mut plan_count = world.oracle.state.plans.values().rev();
     let known_release = plan_count.find_map(|plan| {
         let release = plan.release.as_ref()?;
-        (release.version.to_string() == version).then(|| release.clone())
+        let is_selected =
+            !flags.contains(&"--sha256") || flags.contains(&release.sha256.to_string().as_str());
+        (is_selected && release.version.to_string() == version).then(|| release.clone())
     });
     let known_release = match version {
         "VERSION" => publish_fixed_release(world),

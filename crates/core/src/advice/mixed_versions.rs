@@ -227,7 +227,14 @@ fn roll_forward_remedy(
         RemedyRank::RetryFailed => format!("to retry {version} on all nodes"),
         _ => format!("to roll {version} to all nodes"),
     };
-    (rank, version.to_string(), remedy.help(when))
+    let mut help = remedy.help(when);
+    // The version alone selects its newest upload or plan.
+    let planned = state.plans.values().flat_map(|plan| &plan.release);
+    let mut builds = planned.chain(state.uploads.values().map(|it| &it.release));
+    if builds.any(|it| it.has_version(version) && it.sha256 != release.sha256) {
+        help.command += &format!(" --sha256 {}", release.sha256);
+    }
+    (rank, version.to_string(), help)
 }
 
 /// Returns the releases of earlier plans that some node runs. `roll VERSION` can find these without

@@ -210,6 +210,15 @@ fn mixed_versions_suggest_rollback_and_roll() {
     assert!(wait.detail.contains("1.1.0 on n2"), "{wait:?}");
     let expected = ["aegis-updates rollback p-1", "aegis-updates roll 1.1.0"];
     assert_eq!(commands(&wait), expected);
+
+    // A later plan has tried another file under the same version.
+    let mut other = fixture.plan().clone();
+    other.id.0 += 1;
+    other.nodes = Default::default();
+    other.release.as_mut().unwrap().sha256 = Digest::of(b"bad");
+    fixture.state.plans.insert(other);
+    let expected = format!("aegis-updates roll 1.1.0 --sha256 {}", Digest::of(b"new"));
+    assert!(commands(&single_wait(&fixture)).contains(&expected.as_str()));
 }
 
 #[test]
