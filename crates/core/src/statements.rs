@@ -13,6 +13,8 @@ const STATEMENTS_MIN: u64 = 20;
 const BASELINE_MIN: u64 = 10;
 /// A peer sends a failing write three times, so this takes more than two such writes.
 const FAILURES_MIN: u64 = 7;
+/// With fewer than `STATEMENTS_MIN`, it takes more than three.
+const QUIET_FAILURES_MIN: u64 = 10;
 /// The smallest rise that matters, in percentage points.
 const RISE_MIN: u64 = 15;
 /// Values of `g_statistic`. Chance causes such a rise about once in 30,000 and in 700 comparisons.
@@ -175,7 +177,9 @@ pub fn judge(baseline: Baseline, after: Option<Counts>) -> Judgement {
     };
     let verdict = match after {
         None => Verdict::NoResponse,
-        Some(after) if after.total < STATEMENTS_MIN => Verdict::TooFew,
+        Some(after) if after.total < STATEMENTS_MIN && after.failed < QUIET_FAILURES_MIN => {
+            Verdict::TooFew
+        }
         Some(_) if before.total < BASELINE_MIN => Verdict::NoBaseline,
         Some(after) if has_risen(after) => Verdict::Rose,
         Some(after) if after.is_far_above(before) => Verdict::Inconclusive,
@@ -210,6 +214,9 @@ impl fmt::Display for Judgement {
                 f,
                 "were not judged, because the rise may be normal variation: {figures}"
             ),
+            Verdict::TooFew if self.after.failed > 0 => {
+                write!(f, "failed, but were too few to judge: {figures}")
+            }
             Verdict::TooFew => write!(
                 f,
                 "were not judged: the soak had too little traffic for an error rate (fewer than {STATEMENTS_MIN})"
@@ -268,7 +275,15 @@ mod tests {
     #[test]
     fn steady_errors_almost_never_pause() {
         for share in [0.02, 0.3, 0.6] {
-            for (before, after) in [(10, 20), (10, 300), (30, 50), (100, 100), (500, 20)] {
+            for (before, after) in [
+                (100, 12),
+                (500, 15),
+                (10, 20),
+                (10, 300),
+                (30, 50),
+                (100, 100),
+                (500, 20),
+            ] {
                 let probability = pause_probability((share, before), (share, after));
                 assert!(
                     probability < 2e-4,
@@ -286,8 +301,13 @@ mod tests {
     }
 
     #[test]
+    fn quiet_client_whose_statements_all_fail_is_noticed() {
+        assert_eq!(verdict(&[(0, 100)], (14, 14)), Verdict::Rose);
+    }
+
+    #[test]
     fn weak_evidence_does_not_pause() {
-        assert_eq!(verdict(&[(0, 1_000)], (19, 19)), Verdict::TooFew);
+        assert_eq!(verdict(&[(0, 1_000)], (9, 9)), Verdict::TooFew);
         assert_eq!(verdict(&[(0, 9)], (50, 50)), Verdict::NoBaseline);
         assert_eq!(verdict(&[(0, 1_000)], (6, 20)), Verdict::Inconclusive);
         assert_eq!(verdict(&[(0, 90_000)], (900, 9_000)), Verdict::Steady);

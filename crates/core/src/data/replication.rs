@@ -190,6 +190,9 @@ pub enum Note {
     Down,
     #[error("the database was started without a write listener, {MAY_MISS} or out of order")]
     SteppedAside,
+    /// Aegis does not count a peer's statements separately.
+    #[error("the failing statements can include those of peers, {MAY_MISS}")]
+    StatementsFailed,
     #[error(
         "the restart stalled or took over {CLIENT_WAIT}, so any direct clients were refused for part of it"
     )]
@@ -220,6 +223,7 @@ impl Note {
             | Self::Unmeasured(_)
             | Self::Down
             | Self::SteppedAside
+            | Self::StatementsFailed
             | Self::Hung { .. } => (None, LossCause::Interrupted),
             Self::StoreFull(_) => (None, LossCause::StoreFull),
             Self::Reordered => (None, LossCause::Reordered),

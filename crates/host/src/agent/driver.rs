@@ -24,6 +24,7 @@ use aegis_updates_core::host_machine::{
     Action, Effect, EffectDone, EffectOutput, Failure, FailureKind, HealthProbe, Host, Input,
     advance,
 };
+use aegis_updates_core::statements::Verdict;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
@@ -531,6 +532,13 @@ async fn send_reports(
         ) && last_awaited.replace(sequence) != Some(sequence)
         {
             let _ = timeout(SHARED_BINARY_WAIT, effects.after_update()).await;
+        }
+        // The report is repeated until the log has it, so a crash cannot separate the two.
+        if matches!(&observation.report, Report::Statements(it) if it.verdict == Verdict::Rose)
+            && let Some(protector) = effects.protector()
+            && let Err(why) = protector.note_failing_statements().await
+        {
+            tracing::warn!(%why, "cannot record that replicated writes may be missing");
         }
         match link.send_report(observation).await {
             Err(ProposalError::Refused(refusal)) => {

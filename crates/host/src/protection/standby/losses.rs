@@ -42,6 +42,17 @@ impl Protector {
         Ok(())
     }
 
+    /// Notes that the release rejects statements, which a peer does not send again later.
+    pub async fn note_failing_statements(&self) -> Result<(), Unknown> {
+        let mut record = self.lock_record().await?;
+        if record.listener_with_peers().is_some() {
+            record
+                .note_unless_unreplicated(vec![Note::StatementsFailed])
+                .await;
+        }
+        record.save().await
+    }
+
     /// Forgets the losses that have reached the ledger.
     pub async fn confirm_losses_reported(&self, losses: &[LostData]) -> Result<(), Unknown> {
         let mut record = self.lock_record().await?;
@@ -84,7 +95,12 @@ impl RecordGuard<'_> {
 
     /// Records `notes`, unless they only describe an outage and no node replicates its writes.
     async fn note_unless_unreplicated(&mut self, notes: Vec<Note>) {
-        let is_outage = |it: &Note| matches!(it, Note::Down | Note::Hung { .. } | Note::Paused);
+        let is_outage = |it: &Note| {
+            matches!(
+                it,
+                Note::Down | Note::Hung { .. } | Note::Paused | Note::StatementsFailed
+            )
+        };
         let may_withdraw = !notes.is_empty() && notes.iter().all(is_outage);
         let (note_count, loss_count) = (self.notes.len(), self.unreported.len());
         // They are recorded first, so that they remain if the caller is cancelled.
