@@ -67,31 +67,104 @@ impl<'a> KnownRefusal<'a> {
         let typed = std::env::args_os()
             .skip(1)
             .map(|it| it.to_string_lossy().into_owned());
-        let typed: Vec<String> = typed.collect();
-        let forecasts = || self.refusing.iter().map(|it| &it.forecast);
-        let losses: BTreeSet<&str> = forecasts().flat_map(|it| it.losses()).collect();
-        let (mut command, mut cost) = (command_without(&typed, &[]), "without a rehearsal");
-        if forecasts().any(|it| it.cannot_rehearse) {
+        note!(
+            "{}",
+            advice(&Vec::from_iter(typed), &self.groups(), &names(&self.others))
+        );
+    }
+
+    /// Groups the refusing nodes by the flags that they need.
+    fn groups(&self) -> BTreeMap<Flags<'a>, Vec<&'a str>> {
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for node in &self.refusing {
+            let flags = Flags {
+                losses: node.forecast.losses().collect(),
+                skips_rehearsal: node.forecast.cannot_rehearse,
+            };
+            groups.entry(flags).or_default().push(node.node.as_str());
+        }
+        groups
+    }
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Flags<'a> {
+    losses: BTreeSet<&'a str>,
+    skips_rehearsal: bool,
+}
+
+impl Flags<'_> {
+    /// Completes a sentence such as "To proceed" with the cost on `nodes`, and appends the command.
+    fn describe(&self, nodes: &[&str], mut command: String) -> String {
+        let mut cost = "without a rehearsal";
+        if self.skips_rehearsal {
             command += " --skip-rehearsal";
         }
-        if !losses.is_empty() {
-            command += &format!(
-                " --accept-loss {}",
-                shell_quote(&Vec::from_iter(losses).join(","))
-            );
+        if !self.losses.is_empty() {
+            let models = Vec::from_iter(self.losses.iter().copied()).join(",");
+            command += &format!(" --accept-loss {}", shell_quote(&models));
             cost = "and lose that data";
         }
-        // `plan continue` and `scope cutover` cannot select nodes.
-        let can_select = !typed.iter().any(|it| it == "continue" || it == "cutover");
-        if can_select && !self.others.is_empty() {
-            note!(
-                "To leave out {}, run:\n  {} --nodes {}",
-                format_names(&names(&self.refusing)),
-                command_without(&typed, &SELECTORS),
-                names(&self.others).join(",")
-            );
-        }
-        note!("To proceed {cost}, run:\n  {command}");
+        format!("{cost} on {}, run:\n  {command}", format_names(nodes))
+    }
+}
+
+/// Returns the commands that complete a refused plan. A flag covers its whole plan, so each group gets
+/// a plan of its own, after the `others` have tried the release with every check (R19).
+fn advice(typed: &[String], groups: &BTreeMap<Flags<'_>, Vec<&str>>, others: &[&str]) -> String {
+    // These cannot select nodes, and the nodes of a hard fork must restart together.
+    if typed
+        .iter()
+        .any(|it| matches!(it.as_str(), "continue" | "cutover" | "--hard-fork"))
+    {
+        let flags = Flags {
+            losses: groups.keys().flat_map(|it| it.losses.clone()).collect(),
+            skips_rehearsal: groups.keys().any(|it| it.skips_rehearsal),
+        };
+        let nodes = Vec::from_iter(groups.values().flatten().chain(others).copied());
+        return format!(
+            "The flags cover every node of this plan. To proceed {}",
+            flags.describe(&nodes, command_without(typed, &[]))
+        );
+    }
+    let command = |nodes: &[&str]| {
+        format!(
+            "{} --nodes {}",
+            command_without(typed, &SELECTORS),
+            nodes.join(",")
+        )
+    };
+    let first = || {
+        format!(
+            "To proceed on {}, with every check, run:\n  {}",
+            format_names(others),
+            command(others)
+        )
+    };
+    let mut steps = Vec::from_iter((!others.is_empty()).then(first));
+    for (flags, nodes) in groups {
+        let lead = if steps.is_empty() {
+            "To"
+        } else {
+            "Only if that succeeds, to"
+        };
+        steps.push(format!(
+            "{lead} proceed {}",
+            flags.describe(nodes, command(nodes))
+        ));
+    }
+    steps.join("\n")
+}
+
+/// Names, before the confirmation, every node that `--accept-loss` covers.
+pub(super) fn warn_of_consent(models: &[String], nodes: &[&str]) {
+    if !models.is_empty() && !nodes.is_empty() {
+        let warning = format!(
+            "you accept a loss of {} on {}",
+            models.join(", "),
+            nodes.join(", ")
+        );
+        note!("{}", with_warnings(String::new(), &[warning]).trim_end());
     }
 }
 
@@ -125,6 +198,27 @@ fn command_without(typed: &[String], flags: &[&str]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_command_accepts_only_the_losses_of_its_nodes() {
+        let flags = |model| Flags {
+            losses: [model].into(),
+            skips_rehearsal: false,
+        };
+        let groups = [(flags("keys"), vec!["a"]), (flags("sql"), vec!["b"])].into();
+        let text = advice(&["restart".to_owned()], &groups, &["c", "d"]);
+        let commands = text
+            .lines()
+            .filter_map(|it| it.strip_prefix("  aegis-updates restart "));
+        assert_eq!(
+            Vec::from_iter(commands),
+            [
+                "--nodes c,d",
+                "--nodes a --accept-loss keys",
+                "--nodes b --accept-loss sql"
+            ]
+        );
+    }
 
     #[test]
     fn command_keeps_all_but_selectors_and_secrets() {

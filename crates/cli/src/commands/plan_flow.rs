@@ -13,7 +13,7 @@ use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::plans::origins::archive_digest;
 use aegis_updates_core::released_text;
 
-use super::forecast::KnownRefusal;
+use super::forecast::{KnownRefusal, warn_of_consent};
 use super::plan_prompt::{is_up_to_date, previewed};
 use super::{approval, findings, plan};
 use crate::args::Format;
@@ -68,6 +68,15 @@ pub(crate) async fn run_plan(
         return Ok(Exit::Reached);
     }
     body.review = !detach && findings::can_review(session, &body).await?;
+    let nodes = preview
+        .waves
+        .iter()
+        .flatten()
+        .filter(|it| !it.already_there);
+    warn_of_consent(
+        &body.accept_loss,
+        &Vec::from_iter(nodes.map(|it| it.node.as_str())),
+    );
     confirm::yes_no(session, "Continue?")?;
     let Some(id) = create_and_execute(session, body, &preview, detach).await? else {
         return Ok(Exit::NeedsOperator);

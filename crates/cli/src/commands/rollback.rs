@@ -73,6 +73,7 @@ pub(crate) async fn rollback(
     };
     let selected = summary.newest_update.as_ref().filter(is_selected);
     check_unambiguous(&summary, selected.filter(|_| plan_id.is_none()))?;
+    let request = data.into_rollback_request();
     // Decide which plan to roll back, and confirm it.
     let id = match (selected, plan_id.as_ref()) {
         // The named plan is not the newest update.
@@ -87,6 +88,7 @@ pub(crate) async fn rollback(
             let nodes = nodes_to_roll_back(&plan);
             let question = plan_question(id, plan.version.as_deref(), &nodes);
             let question = with_downtime_warning(question, plan.strategy.hard_fork, &nodes);
+            super::forecast::warn_of_consent(&request.accept_loss, &nodes);
             confirm::yes_no(session, &question)?;
             id.clone()
         }
@@ -136,11 +138,12 @@ pub(crate) async fn rollback(
             }
             let nodes: Vec<&str> = update.back.iter().map(NodeName::as_str).collect();
             let question = with_downtime_warning(question, hard_fork == Some(true), &nodes);
+            super::forecast::warn_of_consent(&request.accept_loss, &nodes);
             confirm::yes_no(session, &question)?;
             id
         }
     };
-    request_rollback(session, &id, &data.into_rollback_request()).await
+    request_rollback(session, &id, &request).await
 }
 
 /// Returns the nodes that a rollback may change: all those of an active plan, and otherwise those
@@ -376,7 +379,7 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
     if !unaffected.is_empty() && !nodes.is_empty() {
         let unaffected = format_names(&unaffected);
         cautions.push(format!(
-            "{unaffected} will stay on {to}, which was installed by a different update"
+            "{unaffected} will stay on {to}, because this update did not install it there"
         ));
     }
     let delay = unreachable_host_warning(summary, update);

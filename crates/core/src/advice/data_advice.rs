@@ -14,7 +14,6 @@ use super::wait::{CLIENTS_SHUT_OUT, Help, Wait, WaitKind};
 use super::wait_reasons::{DATA_LOSS_PENDING, DATA_LOST};
 use super::{degraded, paused};
 use crate::base::ids::NodeName;
-use crate::base::text::format_names;
 use crate::data::fence::Cause;
 use crate::data::status::{DataStatus, LossCause, LostData};
 use crate::fleet::node::Node;
@@ -269,7 +268,10 @@ pub(crate) fn add_rollback_flags(view: &ClusterView, waits: &mut [Wait]) {
         // Without a rehearsal, every host restores the named models.
         let nodes = match is_unrehearsed {
             true => "every node".to_owned(),
-            false => format_names(&nodes),
+            false => format!(
+                "{} and any other node that cannot keep them",
+                nodes.join(", ")
+            ),
         };
         let changed = models().filter(|model| !needs_login || *model != "vault");
         let lost = match (needs_login, join_models(changed, " and ").as_str()) {

@@ -253,8 +253,10 @@ fn login_advice(login: &Option<Unknown>) -> String {
 fn describe_losses(action: &Action, losses: &[Loss]) -> String {
     let advice = match action {
         _ if losses.iter().any(Loss::is_unsaved) => UNSAVED_ADVICE,
-        Action::RestartInMemory => "To update only the other nodes, list them in --nodes. ",
-        Action::Restart | Action::Rollback => "",
+        Action::Restart | Action::RestartInMemory => {
+            "Consent covers the whole plan, so use --nodes to give this node its own. "
+        }
+        Action::Rollback => "",
     };
     let action = match action {
         Action::Restart => "the restart",

@@ -210,7 +210,11 @@ fn rollback_refused_for_a_login_lists_the_plain_retry_first() {
             commands(&waits[0]),
             ["rollback p-1", "rollback p-1 --accept-loss vault"]
         );
-        assert!(waits[0].help[1].when.ends_with("losing all secrets on n1"));
+        assert!(
+            waits[0].help[1]
+                .when
+                .contains("losing all secrets on n1 and any other")
+        );
     }
 }
 
@@ -320,7 +324,11 @@ fn lossy_rollback_gets_the_flags_of_all_hosts_and_comes_last() {
     assert!(when.ends_with("losing changes to documents and sql on every node"));
     let data = &mut sample(&mut fixture, 3).remarks.data;
     data.rollback_needs_skip_rehearsal = false;
-    assert!(wait(&fixture, "mixed").help[1].when.ends_with("on n2, n3"));
+    assert!(
+        wait(&fixture, "mixed").help[1]
+            .when
+            .contains("on n2, n3 and any other")
+    );
 }
 
 #[test]
