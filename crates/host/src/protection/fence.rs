@@ -163,7 +163,9 @@ impl Protector {
             .next()
             .and_then(|it| it.parse().ok());
         let open = run_blocking(|| tcp::sockets(StateFlags::SYN_SENT | StateFlags::ESTABLISHED));
-        let mut sockets = open.await.unwrap_or_default();
+        let mut sockets = open
+            .await
+            .map_err(|why| Unknown::failed(format!("cannot list the sockets: {why}")))?;
         sockets.retain(|it| {
             Some(it.remote().port()) == port && super::sources::is_local(it.remote().ip())
         });
@@ -182,14 +184,17 @@ impl Protector {
         sockets.retain(|it| bind.is_unspecified() || it.remote().ip() == bind);
         let mut inodes = Vec::from_iter(sockets.iter().map(tcp::Socket::inode));
         let inodes = run_blocking(move || {
-            let tree = proc::process_trees(&[command]).unwrap_or_default();
+            let tree = proc::process_trees(&[command])?;
             inodes.retain(|inode| {
                 tree.iter()
                     .any(|pid| proc::holds_any_socket(*pid, &[*inode]))
             });
-            inodes
+            std::io::Result::Ok(inodes)
         });
-        match inodes.await {
+        match inodes
+            .await
+            .map_err(|why| Unknown::failed(format!("cannot list the processes: {why}")))?
+        {
             inodes if inodes.is_empty() => Ok(()),
             inodes => self.helper.run(Job::ResetSockets(inodes)).await,
         }

@@ -111,9 +111,13 @@ impl Control {
         self.read_terms("terms-in-effect")
     }
 
+    /// Unreadable terms must neither keep clients out nor prove that they were kept out.
     fn read_terms(&self, name: &str) -> Terms {
-        let text = fs::read_link(self.directory.join(name)).unwrap_or_default();
-        serde_json::from_str(&text.to_string_lossy()).unwrap_or_default()
+        match fs::read_link(self.directory.join(name)) {
+            Ok(text) => serde_json::from_str(&text.to_string_lossy()).unwrap_or(Terms::Nobody),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Terms::default(),
+            Err(_) => Terms::Nobody,
+        }
     }
 
     /// A short symbolic link needs no free block.
