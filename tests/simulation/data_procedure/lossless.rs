@@ -117,6 +117,53 @@ fn rollback_notices_a_file_that_changed_its_encoding_after_the_rehearsal() {
 }
 
 #[test]
+fn downgrade_converts_what_was_written_after_its_rehearsal() {
+    with_host(
+        with_release(Conduct {
+            format: 1,
+            ..Conduct::default()
+        }),
+        |host| {
+            let downgrade = DataTask {
+                is_downgrade: true,
+                target: running(host),
+                ..update_to("")
+            };
+            run(host, &update_to("new"));
+            complete(procedure::rehearse(host, &downgrade)).unwrap();
+            put(host, "documents", 99);
+            let before = host.host.data.memory.clone();
+            run(host, &downgrade);
+            assert_eq!(host.host.data.memory, before);
+            assert!(!host.host.data.copies.keys().any(CopyId::is_converted));
+        },
+    );
+}
+
+#[test]
+fn recovery_does_not_assume_that_an_external_binary_left_the_files_alone() {
+    let config = DataConfig {
+        can_convert: false,
+        ..with_release(Conduct {
+            format: 1,
+            ..Conduct::default()
+        })
+    };
+    with_host(config, |host| {
+        let (recovery, update) = (DataTask::recovery(running(host)), update_to("new"));
+        complete(procedure::rehearse(host, &update)).unwrap();
+        host.host.model.installed = update.target;
+        host.host.model.running.as_mut().unwrap().digest = update.target;
+        crash(host);
+        put(host, "documents", 99);
+        host.shut_down();
+        host.host.model.running = None;
+        let refusal = complete(procedure::protect(host, &recovery)).unwrap_err();
+        assert!(matches!(refusal, Hold::WouldLose { .. }), "{refusal}");
+    });
+}
+
+#[test]
 fn crash_between_the_rehearsal_and_the_drain_is_reported() {
     with_host(DataConfig::default(), |host| {
         put(host, VAULT, 1);

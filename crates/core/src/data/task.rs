@@ -17,6 +17,9 @@ pub struct DataTask {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     pub is_rollback: bool,
+    /// An update to an older version, which converts data as a rollback does.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_downgrade: bool,
     /// The plan cannot be rolled back, so it makes no copy.
     #[serde(rename = "needs_no_copy")]
     pub is_irreversible: bool,
@@ -34,6 +37,10 @@ pub struct DataTask {
 }
 
 impl DataTask {
+    pub(super) const fn may_convert(&self) -> bool {
+        self.is_rollback || self.is_downgrade
+    }
+
     /// Returns the task of a rollback that a host makes without a plan.
     pub fn recovery(target: Digest) -> Self {
         let deadlines = Deadlines::default();
@@ -42,6 +49,7 @@ impl DataTask {
             target,
             version: None,
             is_rollback: true,
+            is_downgrade: false,
             is_irreversible: false,
             rollback_target: None,
             policy: DataPolicy::recovery(),

@@ -31,6 +31,7 @@ use crate::fleet::intent::Goal;
 use crate::fleet::observation::{Notice, Outlook, Report};
 use crate::plans::data_policy::{DataPolicy, RehearsalReview};
 use crate::plans::progress::Step;
+use crate::plans::version::is_below;
 
 const RETRY_PAUSE: Millis = Millis(500);
 /// How often a rehearsal or a `Protect` is tried if its failure may pass.
@@ -347,12 +348,19 @@ fn data_task(context: &StepContext, work: &Work) -> Option<DataTask> {
         Goal::Rollback { target, .. } => (target, true, false, None),
         Goal::Drain | Goal::Revert => return None,
     };
+    let running = context
+        .memory
+        .probe
+        .as_ref()
+        .and_then(|it| it.database.version.as_ref());
+    let current = running.or(context.ledger.last_good.as_ref().map(|it| &it.version));
     Some(DataTask {
         generation: intent.generation,
         target: target.digest,
         version: matches!(intent.goal, Goal::Stage { url: Some(_), .. })
             .then(|| target.version.clone()),
         is_rollback,
+        is_downgrade: !is_rollback && current.is_some_and(|it| is_below(&target.version, it)),
         is_irreversible,
         rollback_target,
         policy: intent.data_policy.clone()?,

@@ -6,8 +6,8 @@
 //! | The rehearsal still applies | No | None |
 //! | Otherwise | Yes | What the target cannot read, and what is not saved |
 //!
-//! Only a restart after an unverified rollback converts anything. It returns to the files from before
-//! that rollback, so it must repeat the rollback's conversions.
+//! A downgrade converts what its target cannot read. So does a restart after an unverified rollback,
+//! because it returns to the files from before that rollback's conversions.
 
 use super::conversions::Conversions;
 use super::{Judgement, Start, consent, does_not_start, keep_files, survivors};
@@ -19,8 +19,9 @@ use crate::data::situation::Situation;
 
 pub(super) fn propose(facts: &Facts) -> Result<Judgement, Stop> {
     let mut known = merge(facts.situation.missing(), lost_in_last_attempt(facts));
-    let must_convert_again = facts.situation.undoes_conversion();
-    let rehearsal_applies = is_rehearsed(facts) && known.is_empty() && !must_convert_again;
+    let may_convert = facts.situation.undoes_conversion()
+        || facts.task.is_downgrade && !facts.layout.convertible.is_empty();
+    let rehearsal_applies = is_rehearsed(facts) && known.is_empty() && !may_convert;
     let skips_trial = facts.task.policy.skip_rehearsal;
     if rehearsal_applies || (skips_trial && !is_conversion_at_stake(facts)) {
         return Ok(keep_files(known));
@@ -37,7 +38,7 @@ pub(super) fn propose(facts: &Facts) -> Result<Judgement, Stop> {
     };
     let reading = evidence.target.map_err(does_not_start)?;
     let shortfall = evidence.shortfall;
-    let conversions = match must_convert_again {
+    let conversions = match may_convert {
         true => Conversions::of(facts, &shortfall.unreadable)?,
         false => Conversions::default(),
     };

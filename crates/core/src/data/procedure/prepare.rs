@@ -243,9 +243,9 @@ impl<H: DataHost> Step<'_, H> {
             // A refusal takes precedence over the failure to store it.
             return result.and(Err(why.into()));
         }
-        // A rollback may convert, and so may a restart after an unverified conversion. A conversion is
+        // A restart after an unverified conversion also converts. A conversion is
         // derived from files that still exist, and stays if the stored restart needs it.
-        if (task.is_rollback || self.records.has_converted()) && !self.records.is_uncountable {
+        if (task.may_convert() || self.records.has_converted()) && !self.records.is_uncountable {
             self.delete_conversions().await;
         }
         result

@@ -119,7 +119,8 @@ impl<H: DataHost> Step<'_, H> {
 }
 
 fn kind_of(restart: &Restart, start: &Start, has_backup_id: bool) -> CopyKind {
-    let is_plain_update = !restart.task.is_rollback && start.restores.is_empty();
+    let is_plain_update =
+        !restart.task.is_rollback && start.restores.iter().all(|it| it.copy.is_converted());
     match has_backup_id {
         true => CopyKind::WholeDirectory,
         false if restart.needs_origin_copy() && is_plain_update => CopyKind::BeforeUpdate,

@@ -50,7 +50,11 @@ impl<'a, H: DataHost> Step<'a, H> {
             (_, _, Process::Running(binary)) => (binary, self.count(sampling).await?),
             (_, _, Process::Stopped { installed }) => {
                 let last = self.records.restart.as_ref().map(Restart::last_binary);
-                let writer = last.or(self.records.writer).or(installed);
+                // A binary that was installed outside a plan may have run since, so the target
+                // cannot be assumed to find its own files.
+                let external = installed
+                    .filter(|it| *it != task.target && self.records.writer == Some(task.target));
+                let writer = last.or(external).or(self.records.writer).or(installed);
                 (writer.unwrap_or(task.target), Live::Stopped)
             }
         };

@@ -81,7 +81,7 @@ impl<H: DataHost> Step<'_, H> {
             // The process may have crashed meanwhile. `catch_up` repeats an import that fails.
             let _ = self.import(binary).await;
             self.store().await?;
-            if restart.task.is_rollback {
+            if restart.task.may_convert() {
                 self.delete_conversions().await;
             }
             return Ok(self.records.unreported.clone());
