@@ -25,6 +25,7 @@ mod data_recovery;
 mod explorer;
 mod fabricated;
 mod fence_recovery;
+mod member_recovery;
 mod operator_recovery;
 mod primary_recovery;
 mod quorum_recovery;
@@ -152,6 +153,11 @@ fn recovery_with_fence() {
     run_seeds(fence_recovery::simulate, " --fence");
 }
 
+#[test]
+fn recovery_with_members() {
+    run_seeds(member_recovery::simulate, " --members");
+}
+
 /// Runs the seeds that catch the seeded bugs, except those in the default range.
 #[test]
 fn known_seeds() {
@@ -160,6 +166,7 @@ fn known_seeds() {
     for (test, bugs) in known {
         let (simulate, flags): (Simulate, _) = match test {
             "seeds" => (simulate, ""),
+            "recovery_with_members" => (member_recovery::simulate, " --members"),
             "recovery_with_data" => (data_recovery::simulate, " --data"),
             "recovery_with_quorum" => (quorum_recovery::simulate, " --quorum"),
             "recovery_with_primary" => (primary_recovery::simulate, " --primary"),

@@ -51,7 +51,7 @@ Test:
            Also install and test real databases, balancers and process managers. Needs root
   test --release [PART ...]
            Also run the lab, live upgrades and every other slow test. Needs root, and takes hours
-  simulate [--data | --quorum | --primary | --settings | --fence] [--seeds N] [--from N] [--trace LINES] [--failures N]
+  simulate [--data | --quorum | --primary | --settings | --fence | --members] [--seeds N] [--from N] [--trace LINES] [--failures N]
            Run the simulation for a range of seeds
   suites [--seeds N] [--rounds N] [--cuts N] [--hours N] [--from N] [--release] [SUITE ...]
            Run the long suites and print a table of results. --release optimizes them

@@ -1,8 +1,9 @@
-//! `cargo xtask simulate [--data | --quorum | --primary | --settings | --fence] [--seeds N] [--from N] [--trace LINES] [--failures N]`: runs the
+//! `cargo xtask simulate [--data | --quorum | --primary | --settings | --fence | --members] [--seeds N] [--from N] [--trace LINES] [--failures N]`: runs the
 //! deterministic cluster simulation for a range of random seeds. With `--data`, the databases hold
 //! records and the releases may harm them. With `--quorum`, they have a quorum of their own.
 //! With `--primary`, they are a primary and its replicas. With `--settings`, their settings are edited.
 //! With `--fence`, the firewall rules get in the way of a restart.
+//! With `--members`, hosts are removed in mid-roll and join again.
 //! A failing seed prints the command that reproduces it.
 
 use std::process::Command;
@@ -21,7 +22,14 @@ pub const OPTIMIZE: [&str; 2] = [
 /// seed.
 const SEEDS: &str = "1000";
 
-const KINDS: [&str; 5] = ["--data", "--quorum", "--primary", "--settings", "--fence"];
+const KINDS: [&str; 6] = [
+    "--data",
+    "--quorum",
+    "--primary",
+    "--settings",
+    "--fence",
+    "--members",
+];
 
 /// Each flag, with the environment variable that passes it to the test binary.
 const FLAGS: [(&str, &str); 4] = [
@@ -40,6 +48,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         [kind] if kind == "--primary" => "recovery_with_primary",
         [kind] if kind == "--settings" => "recovery_with_settings",
         [kind] if kind == "--fence" => "recovery_with_fence",
+        [kind] if kind == "--members" => "recovery_with_members",
         [_] => "recovery_with_quorum",
         _ => return Err(Failure(format!("use only one of {}", KINDS.join(", ")))),
     };

@@ -17,6 +17,7 @@
 
 pub mod access;
 pub mod advice;
+pub mod automatic_start;
 pub mod base;
 pub mod cache;
 pub mod data;

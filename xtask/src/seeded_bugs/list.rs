@@ -104,6 +104,7 @@ const SIMULATION: &[Detector] = &[simulation("seeds")];
 const WITH_DATA: &[Detector] = &[simulation("recovery_with_data")];
 const WITH_QUORUM: &[Detector] = &[simulation("recovery_with_quorum")];
 const WITH_PRIMARY: &[Detector] = &[simulation("recovery_with_primary")];
+const WITH_MEMBERS: &[Detector] = &[simulation("recovery_with_members")];
 const WITH_FENCE: &[Detector] = &[simulation("recovery_with_fence")];
 const RESTORED_SETTING: &[Detector] = &[single_run(
     "simulation",
@@ -356,6 +357,7 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
     caught_by("late-host-quarantines", SLOW_VERIFICATION),
     caught_by("own-failure-quarantines", WITH_DATA),
     caught_by("unobserved-node-drained", UNTRUSTED),
+    caught_by("rejoin-starts-old-binary", WITH_MEMBERS),
     caught_by("fence-never-ends", WITH_FENCE),
     caught_by("fence-unexplained", WITH_FENCE),
     caught_by("settings-never-restored", RESTORED_SETTING),

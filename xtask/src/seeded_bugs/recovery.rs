@@ -4,6 +4,25 @@
 use super::changes::{Patch, patch};
 
 pub const RECOVERY_PATCHES: &[Patch] = &[
+    // R15: after a rejoin, neither the ledger nor the supervisor knows which binary ran last.
+    patch(
+        "rejoin-starts-old-binary",
+        "crates/core/src/host_machine/ledger.rs",
+        "expected: self.expected,",
+        "expected: if PLANTED { KnownDatabase::default() } else { self.expected },",
+    ),
+    patch(
+        "rejoin-starts-old-binary",
+        "crates/core/src/automatic_start.rs",
+        ") -> Choice {",
+        ") -> Choice { let last_started = last_started.filter(|_| !PLANTED);",
+    ),
+    patch(
+        "rejoin-starts-old-binary",
+        "crates/core/src/host_machine/ledger.rs",
+        "self.work.and_then(Work::interrupted);",
+        "self.work.and_then(Work::interrupted).filter(|_| !PLANTED);",
+    ),
     // R18: the previous binary stays shut off if it cannot be checked.
     patch(
         "fence-never-ends",

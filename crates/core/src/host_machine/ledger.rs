@@ -15,6 +15,7 @@ use super::fence::LastAttempt;
 use super::input::{Failure, Process};
 use super::part::Part;
 use crate::base::digest::Digest;
+use crate::base::failure::Class;
 use crate::base::ids::{Generation, NodeName};
 use crate::fleet::intent::{Goal, Intent, PermitKind};
 use crate::fleet::observation::{Database, IntentResult, Observation, Rejoin};
@@ -269,7 +270,10 @@ impl Ledger {
     /// Converts the ledger for a host that rejoins as a new member. Generations and reports start
     /// over, and facts about the host's files and database are kept.
     pub fn reset_for_new_member(self) -> Self {
+        let work = self.work.and_then(Work::interrupted);
         Self {
+            swapped: self.swapped && work.is_some(),
+            work,
             boot: self.boot,
             ready: self.ready,
             unready_since_ms: self.unready_since_ms,
@@ -301,11 +305,30 @@ impl Ledger {
         }
     }
 
-    /// Returns the binaries that may be started without a permit, most preferred first.
+    /// Returns the binaries that may be started without a permit if they are installed. The one that
+    /// last ran comes first.
     ///
-    /// The list prevents an unverified binary from being started. It omits the rollback target of
-    /// an irreversible update, which could corrupt the migrated data.
+    /// Once a binary has run, another one is listed only if a plan, a recovery or an operator has
+    /// chosen it. The previous one may not read the data any more (R15).
     pub fn startable_binaries(&self) -> Vec<Digest> {
+        let mut known = self.known_binaries();
+        if let Some(last) = self.expected.digest.filter(|_| !known.is_empty()) {
+            let work = self.work.as_ref();
+            let target = work.and_then(|it| it.intent.goal.target_binary());
+            let installed = self
+                .expected
+                .installed
+                .filter(|it| self.external_binary != Some(*it));
+            let chosen = [target.map(|it| it.digest), installed, self.accepted];
+            known.retain(|it| *it != last && chosen.contains(&Some(*it)));
+            known.insert(0, last);
+        }
+        known
+    }
+
+    /// Returns the binaries that have run here or that a plan has verified. It omits the rollback
+    /// target of an irreversible update, which could corrupt the migrated data.
+    fn known_binaries(&self) -> Vec<Digest> {
         let last_good_digest = self
             .last_good
             .as_ref()
@@ -355,12 +378,40 @@ impl Ledger {
             self.backed_up,
             staged,
         ];
-        let startable = self.startable_binaries().into_iter();
-        startable.chain(in_use.into_iter().flatten()).collect()
+        let known = self.known_binaries().into_iter();
+        known.chain(in_use.into_iter().flatten()).collect()
     }
 }
 
 impl Work {
+    /// Turns a restart that was not verified into a failure, which no generation of the new member
+    /// reports. The host then starts the installed binary through the data checks, and does not take it
+    /// for a good one.
+    fn interrupted(mut self) -> Option<Self> {
+        if let Phase::At(step @ (Step::Swapping | Step::Restarting | Step::Verifying)) = self.phase
+        {
+            let detail = "the node was removed during its restart".to_owned();
+            let answer = IntentResult::Failed {
+                step,
+                class: Class::Unreachable,
+                detail,
+            };
+            self.phase = Phase::Answered {
+                answer,
+                database: Database::default(),
+            };
+        }
+        self.intent.generation = Generation::default();
+        let has_failed = matches!(
+            self.phase,
+            Phase::Answered {
+                answer: IntentResult::Failed { .. },
+                ..
+            }
+        );
+        (has_failed && self.past_commit_point && !self.intent.hard_fork).then_some(self)
+    }
+
     pub const fn is_answered(&self) -> bool {
         matches!(self.phase, Phase::Answered { .. })
     }

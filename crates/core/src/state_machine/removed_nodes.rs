@@ -145,6 +145,10 @@ fn readmission(state: &State, name: &NodeName, id: PlanId, progress: &Progress) 
         reason: SKIP_REASON.to_owned(),
     };
     let is_verified = progress.status == Status::Updated && node.database.serves(&release.binary());
+    // The plan must not complete with a node that reports another version.
+    let is_misreported = state.head.version >= Cluster::SIXTH
+        && node.database.healthy
+        && !node.database.serves(&release.binary());
     if plan.status.is_final() {
         match (digest, &plan.status) {
             (None, _) => Readmission::Later,
@@ -153,7 +157,7 @@ fn readmission(state: &State, name: &NodeName, id: PlanId, progress: &Progress) 
         }
     } else if state.active_plan_of(name).is_some() {
         Readmission::Later
-    } else if plan.rollback.is_some() {
+    } else if plan.rollback.is_some() || is_misreported {
         // The rollback began without this node, so nothing has checked which writes it would lose.
         Readmission::As(skipped())
     } else if is_verified && !node.observe_only && !plan.strategy.hard_fork {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::host_machine::LaunchConfig;
-use anyhow::{anyhow, bail};
+use anyhow::bail;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -21,11 +21,13 @@ use super::leader_guard::{AdapterLoader, LeaderGuard};
 use super::protocol::{
     ConfigComparison, DesiredState, Outcome, ProcessExit, Reply, Request, Status,
 };
+use super::selection::{self, AllowedBinary};
 use super::settings::Settings;
 use super::socket::Command;
 use super::state::SupervisorState;
 use super::state_file::StateFile;
-use super::{data_guard, log, reexec, state};
+use super::{data_guard, log, reexec};
+use crate::installation::start_lock;
 use crate::process::launch::Launch;
 use crate::process::{ProcessIdentity, proc};
 use crate::storage::digests::DigestCache;
@@ -44,15 +46,6 @@ const HOLD_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Reloads the supervisor's settings from the host's configuration file. Blocking.
 pub type SettingsLoader = Arc<dyn Fn() -> anyhow::Result<Settings> + Send + Sync>;
-
-/// A binary that may be started.
-struct AllowedBinary {
-    path: PathBuf,
-    digest: Digest,
-    /// Set if this is a fallback to the last good binary. Explains why the installed one was not
-    /// used.
-    fallback_reason: Option<String>,
-}
 
 /// The state of the supervisor's event loop.
 pub(crate) struct SupervisorLoop {
@@ -389,77 +382,13 @@ impl SupervisorLoop {
         outcome
     }
 
-    /// Chooses the binary to start.
-    ///
-    /// A start that the daemon requested uses exactly the expected binary. An automatic start also
-    /// accepts any binary on the allowlist. If a different one has been installed, for example by a
-    /// package upgrade, it falls back to the last good binary among the backups.
     async fn select_binary(&self, is_requested: bool) -> anyhow::Result<AllowedBinary> {
         let (digests, settings) = (Arc::clone(&self.digests), self.settings.clone());
-        let expected = self.expected_digest;
-        let selection = files::run_blocking(move || {
-            if let Some(why) = data_guard::missing_data(&settings) {
-                bail!(why);
-            }
-            let allowed = state::allowed(&settings.data_dir).map_err(|error| {
-                anyhow!(
-                    "{error}: {}; start the daemon to recreate the file",
-                    error.source
-                )
-            })?;
-            // Prefer the installed binary. If it may not run, `why` holds the reason.
-            let path = settings.install_path.clone();
-            let why = match digests.hash_path(&path) {
-                Err(error) => files::describe(error),
-                Ok(installed_digest) => {
-                    let may_run = match (is_requested, &allowed) {
-                        // A requested start must find the binary that the daemon expects.
-                        (true, _)
-                            if expected.is_some_and(|expected| expected != installed_digest) =>
-                        {
-                            false
-                        }
-                        // Without an allowlist, any binary may run.
-                        (_, None) => true,
-                        (_, Some(allowed)) => {
-                            expected == Some(installed_digest)
-                                || allowed.contains(&installed_digest)
-                        }
-                    };
-                    if may_run {
-                        return Ok(AllowedBinary {
-                            path,
-                            digest: installed_digest,
-                            fallback_reason: None,
-                        });
-                    }
-                    format!(
-                        "{} (SHA-256 {installed_digest}) was not installed by a plan",
-                        path.display()
-                    )
-                }
-            };
-            // An automatic start falls back to the first allowed backup that is intact.
-            let backups = allowed.into_iter().flatten().filter(|_| !is_requested);
-            let mut backups = backups.map(|digest| (settings.backup_path(&digest), digest));
-            let good_backup =
-                backups.find(|(path, digest)| digests.hash_path(path).ok() == Some(*digest));
-            match good_backup {
-                Some((path, digest)) => Ok(AllowedBinary {
-                    path,
-                    digest,
-                    fallback_reason: Some(format!(
-                        "{why}; running the last good binary ({}) instead. To accept the installed binary, run \
-                         `aegis-updates node accept NODE`",
-                        digest.short()
-                    )),
-                }),
-                None => bail!(
-                    "{why}; install the correct binary, or accept this one with `aegis-updates node accept NODE`"
-                ),
-            }
-        });
-        selection.await
+        let (expected, last) = (self.expected_digest, self.state.last_binary);
+        files::run_blocking(move || {
+            selection::select(&settings, &digests, expected, is_requested, last)
+        })
+        .await
     }
 
     /// Chooses the launch settings. A plan's start reloads the configuration. A rollback or an
@@ -500,7 +429,12 @@ impl SupervisorLoop {
         launch_config: Option<LaunchConfig>,
     ) -> anyhow::Result<()> {
         let launch = self.select_launch(&program.digest, launch_config).await;
-        let database = DatabaseProcess::start(&program.path, &launch, &self.settings.log).await?;
+        let earlier = self.state.last_binary.replace(program.digest);
+        if earlier != Some(program.digest) && !start_lock::is_locked(&self.settings.install()) {
+            self.state_file.write(self.state.clone()).await;
+        }
+        let database = DatabaseProcess::start(&program.path, &launch, &self.settings.log).await;
+        let database = database.inspect_err(|_| self.state.last_binary = earlier)?;
         let (digests, pid) = (Arc::clone(&self.digests), database.identity.pid);
         let running_digest = files::run_blocking(move || {
             proc::open_executable(pid).and_then(|file| digests.hash_file(&file))

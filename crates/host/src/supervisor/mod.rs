@@ -18,6 +18,7 @@ pub mod log;
 mod manager;
 mod protocol;
 mod reexec;
+mod selection;
 mod settings;
 mod socket;
 mod state;

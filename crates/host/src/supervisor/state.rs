@@ -45,6 +45,9 @@ pub(crate) struct SupervisorState {
     /// file again while the database is down.
     #[serde(default)]
     pub installed: Option<KnownDigest>,
+    /// The binary that last opened the data, recorded before its start. `None` after an adoption.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_binary: Option<Digest>,
     /// The kernel's boot ID when this state was written.
     boot: String,
 }
@@ -85,10 +88,13 @@ impl SupervisorState {
                 desired: DesiredState::Up,
                 sessions: Vec::new(),
                 installed: stored.as_ref().and_then(|stored| stored.installed),
+                last_binary: stored.as_ref().and_then(|stored| stored.last_binary),
                 launches: stored.map(|stored| stored.launches).unwrap_or_default(),
                 boot,
             },
         };
+        // Earlier releases recorded only the launches.
+        state.last_binary = state.last_binary.or_else(|| state.launches.last()?.digest);
         if !state.database.is_some_and(ProcessIdentity::is_running) {
             state.database = find_unrecorded_database(settings)
                 .map_err(io_context("list the processes in", Path::new("/proc")))?;
@@ -146,6 +152,7 @@ impl SupervisorState {
             }
             (Some(plan), _) => Some((plan, previous.launch.clone())),
         });
+        self.last_binary = digest;
         self.launches.retain(|record| record.digest != digest);
         self.launches.push(LaunchRecord {
             digest,

@@ -415,14 +415,7 @@ impl World {
         member.boot_count += 1;
         member.booted_ms = now;
         member.crash_restarts = 0;
-        // At boot the supervisor needs no permission from the leader. It starts the installed
-        // binary if the host's ledger allows that binary.
-        let startable = member.agent.disk.startable_binaries();
-        let allowed = startable.contains(&member.host.model.installed);
-        member.host.model.supervised = allowed;
-        if allowed {
-            self.start_database(id);
-        }
+        self.start_database_at_boot(id);
         self.start_daemon(id);
     }
 }

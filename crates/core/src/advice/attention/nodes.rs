@@ -2,7 +2,7 @@
 
 use super::versions::running_digests;
 use crate::advice::remedy::Remedy;
-use crate::advice::wait_reasons::Wait;
+use crate::advice::wait_reasons::{Help, Wait};
 use crate::advice::{degraded, down_hosts, mixed_versions, wait_reasons};
 use crate::base::ids::NodeName;
 use crate::base::limits::{HEALTH_AGE_MAX, STUCK_AFTER};
@@ -87,6 +87,17 @@ fn database_down_wait(
         Some(plan) if plan.cancelling => {
             vec![Remedy::Rollback(Some(plan.id)).help("to roll it back now")]
         }
+        // The node was removed in its restart, and the plan now waits for it without repairing it.
+        Some(plan)
+            if plan.is_advancing()
+                && node.database.drained
+                && !plan.nodes.contains_key(&node.name) =>
+        {
+            vec![Help::new(
+                "first",
+                format!("aegis-updates plan cancel {}", plan.id),
+            )]
+        }
         Some(_) => Vec::new(),
         // A rollback cannot repair a problem of the host, but it can repair one of the data.
         None if sample.remarks.problem.is_some()
@@ -123,7 +134,7 @@ fn database_down_wait(
         wait = wait.suggest("if you have a fixed release", Remedy::RollFixed);
     }
     // A later plan has freed its slot without starting it, so no rollback includes it any more.
-    if can_roll && sample.drained && wait.help.len() == 1 {
+    if can_roll && (sample.drained || node.database.drained) && wait.help.len() == 1 {
         wait = wait.suggest("to start it", Remedy::restart(&[node.name.as_str()]));
     }
     wait

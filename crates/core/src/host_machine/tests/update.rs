@@ -508,7 +508,15 @@ fn unverified_binary_is_startable_but_not_good() {
         harness.run_for(250);
     }
     assert_eq!(good(&harness), Some(old()));
-    assert_eq!(startable(&harness), [old().digest, new().digest]);
+    // The old binary may not read the data any more, but a rollback still needs its file.
+    assert_eq!(startable(&harness), [new().digest]);
+    assert!(
+        harness
+            .host
+            .ledger
+            .needed_binaries()
+            .contains(&old().digest)
+    );
     assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
     harness.run_for(1_000);
     assert_eq!(good(&harness), Some(new()));

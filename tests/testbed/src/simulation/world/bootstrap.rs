@@ -54,7 +54,10 @@ impl World {
         ));
         // Join the other hosts one at a time.
         for number in 1..self.config.hosts {
-            payloads.extend(self.join_entries(number));
+            payloads.extend(
+                self.join_commands(number, name(number))
+                    .map(|(actor, command)| self.submission(actor, command)),
+            );
             payloads.push(membership((number + 1).min(self.config.voters), number + 1));
         }
         for payload in payloads {
@@ -132,12 +135,11 @@ impl World {
         }
     }
 
-    /// Returns the entries that create a join token for a host and join it.
-    fn join_entries(&self, number: usize) -> [Payload; 2] {
+    /// Returns the commands that create a join token for a host and join it.
+    pub(super) fn join_commands(&self, number: usize, node: NodeName) -> [(Principal, Command); 2] {
         let secret = Digest::of(format!("join {number}").as_bytes());
-        let node = name(number);
         let create_token = Command::CreateToken(CreateToken {
-            id: format!("for-{node}"),
+            id: format!("for-{}", name(number)),
             hash: secret,
             grants: Permission::Join,
             ttl_ms: JOIN_TOKEN_TTL_MS,
@@ -159,12 +161,9 @@ impl World {
             role: Role::Admin,
         };
         let member = Principal::Member {
-            member: MemberId(1),
+            member: self.log.leader.unwrap_or(MemberId(1)),
         };
-        [
-            self.submission(admin, create_token),
-            self.submission(member, join),
-        ]
+        [(admin, create_token), (member, join)]
     }
 
     fn zone(&self, number: usize) -> Option<String> {
@@ -191,7 +190,7 @@ fn membership(voters: usize, members: usize) -> Payload {
 }
 
 /// Creates the member for a zero-based host index, with `initial_binary` installed.
-fn member(number: usize, initial_binary: Digest) -> Member {
+pub(super) fn member(number: usize, initial_binary: Digest) -> Member {
     Member {
         id: MemberId(number as u64 + 1),
         name: name(number),

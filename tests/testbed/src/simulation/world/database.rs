@@ -2,9 +2,11 @@
 //! start is checked against invariants I5 and I21 of `docs/internals/invariants.md`. `self.truth`
 //! records what really happened, and any violations.
 
+use aegis_updates_core::automatic_start::{Choice, choose};
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::fleet::intent::Goal;
+use aegis_updates_core::plans::version::is_below;
 
 use super::host::Behaviour;
 use super::{Event, World};
@@ -60,6 +62,34 @@ impl World {
         });
         if let Some(at) = exit_ms {
             self.schedule(at, Event::DatabaseExits { member: id, run });
+        }
+    }
+
+    /// Starts the binary that the supervisor chooses, and checks R15.
+    pub fn start_database_at_boot(&mut self, id: MemberId) {
+        let last = self.truth.host(id).starts.last().map(|(_, digest)| *digest);
+        let member = self.member_mut(id);
+        let (model, allowed) = (
+            &mut member.host.model,
+            member.agent.disk.startable_binaries(),
+        );
+        let installed = model.installed;
+        let choice = choose(Some(installed), model.locked, &allowed, last);
+        model.supervised = choice == Choice::Installed;
+        match choice {
+            Choice::Installed => self.start_database(id),
+            Choice::Saved(saved) if model.backups.contains(&saved) => {
+                let version = |it: Digest| &self.config.catalog[&it].binary.version;
+                if let Some(newer) = last.map(version).filter(|it| is_below(version(saved), it)) {
+                    let detail =
+                        format!("{} starts on data that {newer} has opened", version(saved));
+                    self.truth.record_check("R15", id, Err(detail));
+                }
+                self.member_mut(id).host.model.installed = saved;
+                self.start_database(id);
+                self.member_mut(id).host.model.installed = installed;
+            }
+            Choice::Saved(_) | Choice::Hold => {}
         }
     }
 

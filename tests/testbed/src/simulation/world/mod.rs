@@ -18,6 +18,7 @@ pub mod keys;
 pub mod links;
 pub mod log;
 pub mod member;
+mod membership;
 pub mod primary;
 pub mod quorum;
 pub mod settings;

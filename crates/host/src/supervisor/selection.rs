@@ -1,0 +1,86 @@
+//! Finds the file that the supervisor starts. The core's `automatic_start` makes the choice.
+
+use std::path::PathBuf;
+
+use aegis_updates_core::automatic_start::{Choice, choose};
+use aegis_updates_core::base::digest::Digest;
+use anyhow::{anyhow, bail};
+
+use super::settings::Settings;
+use super::{data_guard, state};
+use crate::installation::start_lock;
+use crate::storage::digests::DigestCache;
+use crate::storage::files;
+
+const ACCEPT_ADVICE: &str =
+    "If the installed binary is not older, accept it with `aegis-updates node accept NODE`";
+
+pub(super) struct AllowedBinary {
+    pub path: PathBuf,
+    pub digest: Digest,
+    /// Why a saved binary runs in place of the installed one.
+    pub fallback_reason: Option<String>,
+}
+
+/// A start that the daemon has requested uses exactly the `expected` binary. Blocking.
+pub(super) fn select(
+    settings: &Settings,
+    digests: &DigestCache,
+    expected: Option<Digest>,
+    is_requested: bool,
+    last_started: Option<Digest>,
+) -> anyhow::Result<AllowedBinary> {
+    if let Some(why) = data_guard::missing_data(settings) {
+        bail!(why);
+    }
+    let allowed = state::allowed(&settings.data_dir).map_err(|error| {
+        anyhow!(
+            "{error}: {}; start the daemon to recreate the file",
+            error.source
+        )
+    })?;
+    let path = settings.install_path.clone();
+    let hashed = digests.hash_path(&path);
+    let installed = hashed.as_ref().ok().copied();
+    let choice = match allowed {
+        _ if installed.is_some() && installed == expected => Choice::Installed,
+        _ if is_requested => Choice::Hold,
+        // No daemon has seen a healthy database yet.
+        None => Choice::Installed,
+        Some(allowed) => choose(
+            installed,
+            start_lock::is_locked(&settings.install()),
+            &allowed,
+            last_started,
+        ),
+    };
+    let why = match hashed {
+        Ok(digest) if choice == Choice::Installed => {
+            return Ok(AllowedBinary {
+                path,
+                digest,
+                fallback_reason: None,
+            });
+        }
+        Ok(digest) => format!(
+            "{} (SHA-256 {digest}) was not installed by a plan",
+            path.display()
+        ),
+        Err(error) => files::describe(error),
+    };
+    let Choice::Saved(digest) = choice else {
+        bail!("{why}; install the correct binary. {ACCEPT_ADVICE}");
+    };
+    let (path, name) = (settings.backup_path(&digest), digest.short());
+    if digests.hash_path(&path).ok() != Some(digest) {
+        bail!(
+            "{why}; install the binary that last opened the data ({name}), because an older one can lose it. {ACCEPT_ADVICE}"
+        );
+    }
+    let reason = format!("{why}; running the last good binary ({name}) instead. {ACCEPT_ADVICE}");
+    Ok(AllowedBinary {
+        path,
+        digest,
+        fallback_reason: Some(reason),
+    })
+}
