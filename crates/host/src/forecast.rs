@@ -16,7 +16,7 @@ use crate::process::{ProcessManager, proc};
 use crate::protection::catalog::Catalog;
 use crate::protection::peers::local_settings;
 use crate::protection::preview::DataPreview;
-use crate::protection::settings::{NextStart, Source};
+use crate::protection::settings::NextStart;
 use crate::storage::files::run_blocking;
 use crate::system::wall_clock::unix_ms;
 
@@ -85,8 +85,7 @@ impl Forecaster<'_> {
         let mut forecast = SettingsForecast::default();
         forecast.edit = next.description.is_some().then(|| next.to_string());
         forecast.is_drift = forecast.edit.is_some()
-            && (matches!(next.source, Source::Ecosystem { .. })
-                || manager.manager_status().await.drift.is_some());
+            && (next.is_drift() || manager.manager_status().await.drift.is_some());
         let is_aegis = self.catalog.adapter.as_aegis().is_ok();
         let refusal = next.check(&running, is_aegis, helper).await.err();
         forecast.warnings.extend(refusal.map(|it| it.to_string()));

@@ -133,7 +133,7 @@ async fn leave(path: &Path, globals: &Globals) -> Exit {
         );
         return Exit::Refused;
     }
-    match aegis_updates_server::daemon::leave::leave(&config).await {
+    match aegis_updates_server::daemon::leave::leave(&config, path).await {
         Ok(departure) => {
             note!("{departure}");
             // `Manager::Own` is the built-in supervisor.

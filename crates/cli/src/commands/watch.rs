@@ -285,7 +285,11 @@ async fn settled_summary(session: &Session, plan: &Plan) -> Option<Summary> {
                     _ => false,
                 }
         });
-        if !is_behind || Instant::now() >= deadline {
+        // A node that stays on the release can keep a shared binary on it, which its next sample shows.
+        let has = |code: &str| summary.waits.iter().any(|wait| wait.code == code);
+        let is_rollback = plan.takes_back.is_some() || plan.status == PlanStatus::RolledBack;
+        let may_not_stick = is_rollback && has("mixed") && !has("host_trouble");
+        if !(is_behind || may_not_stick) || Instant::now() >= deadline {
             return Some(summary);
         }
         sleep(SETTLE_INTERVAL).await;

@@ -194,6 +194,9 @@ pub struct ManagerStatus {
     /// A change that a restart would apply and a rollback could not undo. It blocks a plan unless
     /// the operator passes `--allow-drift`.
     pub drift: Option<String>,
+    /// Explains that the manager would not start the managed file. No flag overrides this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_program: Option<String>,
     /// Configuration changes that take effect at the next planned start.
     #[serde(rename = "pending")]
     pub pending_changes: Option<String>,

@@ -86,6 +86,9 @@ fn preflight(
             probe.describe(),
         );
     }
+    if let Some(detail) = probe.manager.other_program.clone() {
+        return work::fail(context, Step::Staging, Class::StagingFailed, detail);
+    }
     let observed = &probe.database;
     // Wait a limited time for the installed binary's digest.
     if observed.installed.is_none() && context.elapsed(work.since_ms) < INSTALLED_DIGEST_TIMEOUT.0 {

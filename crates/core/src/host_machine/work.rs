@@ -115,6 +115,12 @@ fn request_drain(context: &mut StepContext, work: &Work) -> Flow {
     if let Some(answer) = answer_if_satisfied(context, &work.intent, &probe) {
         return revert::revert_and_answer(context, answer);
     }
+    // A link may have moved since staging. That never blocks a plan's own rollback.
+    if let (Goal::Update { .. }, Some(detail)) =
+        (&work.intent.goal, probe.manager.other_program.clone())
+    {
+        return fail(context, Step::Draining, Class::DrainFailed, detail);
+    }
     // The next process could not be verified either, so the node would not return to rotation.
     if work.intent.goal != Goal::Drain && probes::serves_unobserved(context, &probe) {
         return fail(

@@ -136,6 +136,32 @@ impl FileEdit {
         found
     }
 
+    /// Keeps the edits that `other` also has. The rest of both become `overridden`.
+    pub fn agree(mut self, other: Self) -> Self {
+        let (own, others) = (&self.edit.variables, &other.edit.variables);
+        let names = own.keys().chain(others.keys());
+        let mut disputed =
+            BTreeSet::from_iter(names.filter(|it| own.get(*it) != others.get(*it)).cloned());
+        disputed.extend(
+            (self.edit.arguments != other.edit.arguments).then(|| ARGUMENTS_KEY.to_owned()),
+        );
+        for key in &disputed {
+            self.withhold(key);
+        }
+        self.overridden
+            .extend(disputed.into_iter().chain(other.overridden));
+        self.differing = &self.differing & &other.differing;
+        self
+    }
+
+    /// Moves a key from the edit to `overridden`.
+    pub fn withhold(&mut self, key: &str) {
+        let arguments = self.edit.arguments.take_if(|_| key == ARGUMENTS_KEY);
+        if self.edit.variables.remove(key).is_some() || arguments.is_some() {
+            self.overridden.insert(key.to_owned());
+        }
+    }
+
     /// Returns true if the key belongs in the edit. Otherwise, records any difference.
     fn record<T: PartialEq>(
         &mut self,

@@ -2,7 +2,8 @@
 //!
 //! Each node runs a private copy, but the operator's ecosystem file or unit still names the shared
 //! file. That file therefore holds the highest version that any of its nodes runs, so that a start
-//! from it never puts an older binary on newer data (R15).
+//! from it never puts an older binary on newer data (R15). A release can rewrite the data as it
+//! starts, so it counts from just before that start, unless a mount hides the file from the node.
 
 #[cfg(test)]
 mod tests;
@@ -20,8 +21,11 @@ use crate::plans::version::{is_below, parse_reported};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct History {
-    /// The binary that the node last ran outside an update.
+    /// The binary that the node last ran outside an update, or the newer one that an update has started.
     pub settled: Option<Binary>,
+    /// The binary from which the node has returned to an older one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rejected: Option<Digest>,
     /// The file's content when it was last equal to a node's binary. Any other is the operator's.
     pub followed: Option<Binary>,
     /// Every content that `followed` has had.
@@ -42,6 +46,23 @@ pub struct Sharer {
     pub updating_to: Option<Digest>,
     /// The node's saved configuration is known to name its private copy.
     pub has_moved: bool,
+    #[serde(default)]
+    pub access: Access,
+    #[serde(default)]
+    pub is_in_plan: bool,
+}
+
+/// How the operator's configuration of a node reaches the file.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Access {
+    /// An ecosystem file can start it.
+    #[default]
+    Direct,
+    /// The unit gets the private copy in its place.
+    Covered,
+    /// The same, and the unit's path has a symbolic link, so the file belongs to one release.
+    CoveredBehindLink,
 }
 
 /// The nodes of one file. A daemon that does not respond has no report.
@@ -71,7 +92,49 @@ pub enum Obstacle {
     RunByOther,
 }
 
+impl Sharer {
+    /// Records that an update is about to start `target`. Returns whether that matters to the file.
+    pub fn expect_start(&mut self, target: &Binary) -> bool {
+        let is_lower = |it: &Binary| is_below(&it.version, &target.version) || it == target;
+        let matters =
+            self.access == Access::Direct && self.history.settled.as_ref().is_none_or(is_lower);
+        if matters {
+            self.history.settle(target.clone());
+        }
+        matters
+    }
+
+    /// Returns the nodes that keep the file on a binary that this node has rolled back, if no plan
+    /// is about to change them.
+    pub fn held_back_by<'a>(&self, file: Digest, sharers: &'a Sharers) -> Vec<&'a NodeName> {
+        let is_exposed = self.access == Access::Direct && self.history.rejected == Some(file);
+        let holds = |it: &Sharer| {
+            !it.is_in_plan
+                && it
+                    .history
+                    .settled
+                    .as_ref()
+                    .is_some_and(|it| it.digest == file)
+        };
+        let holders = sharers
+            .iter()
+            .filter(|(_, it)| is_exposed && it.as_ref().is_some_and(holds));
+        holders.map(|(node, _)| node).collect()
+    }
+}
+
 impl History {
+    pub fn settle(&mut self, binary: Binary) {
+        if let Some(earlier) = self
+            .settled
+            .as_ref()
+            .filter(|it| it.digest != binary.digest)
+        {
+            self.rejected = is_below(&binary.version, &earlier.version).then_some(earlier.digest);
+        }
+        self.settled = Some(binary);
+    }
+
     /// Records that the file holds a binary that a node runs, if it does.
     pub fn follow(&mut self, file: Digest, is_run_by_other: bool, sharers: &Sharers) {
         let Some(binary) = known_content(file, sharers) else {
@@ -118,6 +181,7 @@ pub fn decide(
     let Some(current) = known_content(file, sharers) else {
         return report(Obstacle::OperatorsBinary);
     };
+    let has = |access| responding(sharers).any(|it| it.access == access);
     let unresponsive = sharers.iter().find(|(_, sharer)| sharer.is_none());
     if is_below(&wanted.version, &current.version) {
         // A node whose binary is unknown or changing may need the newer one.
@@ -131,6 +195,8 @@ pub fn decide(
         if floors.any(|floor| is_below(&wanted.version, &floor.version)) {
             return report(Obstacle::RunByOther);
         }
+    } else if has(Access::CoveredBehindLink) && !has(Access::Direct) {
+        return Decision::Keep;
     }
     if let Some((node, _)) = unresponsive {
         report(Obstacle::Unresponsive(node.clone()))

@@ -16,9 +16,8 @@ fn sharer(runs: u8, followed: u8) -> Sharer {
             followed: Some(binary(followed)),
             ..History::default()
         },
-        running: None,
-        updating_to: None,
         has_moved: true,
+        ..Sharer::default()
     }
 }
 
@@ -73,6 +72,48 @@ fn decision_table() {
     }
 }
 
+#[test]
+fn file_behind_a_link_stays_only_if_every_node_is_covered() {
+    for (access, expected) in [
+        (Access::Covered, Decision::Keep),
+        (Access::Direct, Decision::Replace(binary(3))),
+    ] {
+        let mut first = Sharer {
+            access: Access::CoveredBehindLink,
+            ..sharer(3, 2)
+        };
+        assert!(!first.expect_start(&binary(4)));
+        let sharers = named([
+            Some(first),
+            Some(Sharer {
+                access,
+                ..sharer(2, 2)
+            }),
+        ]);
+        assert_eq!(decide(binary(2).digest, &sharers, |_| false), expected);
+    }
+}
+
+#[test]
+fn rollback_names_the_node_that_keeps_the_file() {
+    let mut rolled_back = sharer(3, 3);
+    rolled_back.history.settle(binary(2));
+    for (own, is_in_plan, count) in [
+        (&rolled_back, false, 1),
+        (&rolled_back, true, 0),
+        (&sharer(2, 3), false, 0),
+    ] {
+        let sharers = named([
+            Some(own.clone()),
+            Some(Sharer {
+                is_in_plan,
+                ..sharer(3, 3)
+            }),
+        ]);
+        assert_eq!(own.held_back_by(binary(3).digest, &sharers).len(), count);
+    }
+}
+
 #[derive(Debug, Clone)]
 struct Machine {
     file: u8,
@@ -98,6 +139,10 @@ impl Machine {
             self.file = next;
             return self.settle();
         }
+        assert!(
+            self.responds != [true; 2] || self.file >= newest,
+            "{self:?}"
+        );
         if self.responds == [true; 2] && self.nodes.iter().all(|it| it.updating_to.is_none()) {
             assert_eq!(self.file, newest, "{self:?}");
         }
@@ -121,6 +166,7 @@ impl Machine {
                 for target in (1..=3).filter(|target| *target != self.data[index]) {
                     visit(&|it| {
                         it.nodes[index].updating_to = Some(binary(target).digest);
+                        it.nodes[index].expect_start(&binary(target));
                         it.data[index] = target;
                     });
                 }

@@ -32,7 +32,16 @@ pub(super) fn spawn(
     tasks.spawn(monitor_service(effects.clone()));
     tasks.spawn(monitor_pauses(effects.clone()));
     tasks.spawn(monitor_commands(effects.clone()));
+    tasks.spawn(record_first_evaluation(effects.clone()));
     tasks
+}
+
+async fn record_first_evaluation(effects: Arc<dyn HostEffects>) {
+    while let Some(protector) = effects.protector()
+        && protector.record_first_evaluation().await.is_none()
+    {
+        sleep(MANAGER_CHECK_INTERVAL * 5).await;
+    }
 }
 
 /// Keeps the process manager's commands from waiting for the listener.

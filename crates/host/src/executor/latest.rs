@@ -20,19 +20,31 @@ impl Latest {
         self.ledger.as_ref()?.work.as_ref()
     }
 
-    /// Returns the target of the update or rollback that the leader has granted to this node.
     pub fn updating_to(&self) -> Option<Digest> {
+        self.target().map(|it| it.digest)
+    }
+
+    /// Returns the target of the update or rollback that the leader has granted to this node.
+    pub fn target(&self) -> Option<&Binary> {
         let work = self.ledger.as_ref()?.work.as_ref();
         match &work.filter(|work| !work.is_answered())?.intent.goal {
-            Goal::Update { target, .. } | Goal::Rollback { target, .. } => Some(target.digest),
+            Goal::Update { target, .. } | Goal::Rollback { target, .. } => Some(target),
             _ => None,
         }
     }
 
     /// Whether neither a plan nor a recovery is known to be changing the installed binary.
     pub fn is_idle(&self) -> bool {
-        let is_quiet = |ledger: &Ledger| !ledger.swapped && ledger.in_flight.is_none();
-        self.updating_to().is_none() && self.ledger.as_ref().is_some_and(is_quiet)
+        self.is_between_actions() && self.ledger.as_ref().is_some_and(|it| !it.swapped)
+    }
+
+    /// Like `is_idle`, but also true if a failed plan has installed a binary that it never started.
+    pub fn is_between_actions(&self) -> bool {
+        self.updating_to().is_none()
+            && self
+                .ledger
+                .as_ref()
+                .is_some_and(|it| it.in_flight.is_none())
     }
 
     /// Returns the installed binary, if the node has been left on it.
@@ -48,7 +60,9 @@ impl Latest {
                 }
             ) && (!ledger.outbox.is_empty() || now_ms < work.since_ms + ROLLBACK_WAIT_MS)
         });
-        let is_left = self.updating_to().is_none() && !ledger.swapped && !has_just_failed;
+        // Under the start lock, the data may still be that of the previous binary.
+        let is_unstarted = ledger.swapped || self.probe.as_ref()?.manager.is_start_locked;
+        let is_left = self.updating_to().is_none() && !is_unstarted && !has_just_failed;
         let runs_no_other = database.digest.is_none() || database.digest == database.installed;
         database.installed.filter(|_| is_left && runs_no_other)
     }

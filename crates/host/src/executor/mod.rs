@@ -249,6 +249,7 @@ impl Executor {
             Effect::Drain { hooks, timeout } => {
                 if self.latest.borrow().updating_to().is_some() {
                     self.prepare_service(false).await?;
+                    self.prepare_shared().await;
                 }
                 self.drain(hooks, *timeout).await
             }
@@ -401,7 +402,14 @@ impl HostEffects for Executor {
         if self.latest.borrow().updating_to().is_none() {
             return Box::pin(async { Ok(()) });
         }
-        Box::pin(async { tokio::join!(self.prepare_service(false), self.prepare_listener()).0 })
+        Box::pin(async {
+            tokio::join!(
+                self.prepare_service(false),
+                self.prepare_listener(),
+                self.prepare_shared()
+            )
+            .0
+        })
     }
 
     fn needless_waits(&self) -> &'static [BalancerWait] {

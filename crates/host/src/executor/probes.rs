@@ -124,7 +124,7 @@ impl Executor {
     }
 
     /// Whether the installed binary's execute permission has been removed to delay its start.
-    async fn is_locked(&self) -> bool {
+    pub(super) async fn is_locked(&self) -> bool {
         let install = self.paths.install.clone();
         run_blocking(move || start_lock::is_locked(&install)).await
     }
@@ -251,6 +251,7 @@ impl Executor {
                     .or(probe.process_error.clone())
                     .or_else(|| self.protector.as_ref()?.import_problem())
                     .or(lag.map(|why| format!("the database is not known to be caught up: {why}")))
+                    .or(probe.manager.other_program.clone())
                     .or(probe.manager.drift.clone())
                     .or(probe.manager.problem.clone())
                     .or(hold)

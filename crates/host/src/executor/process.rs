@@ -28,6 +28,14 @@ impl Executor {
         let stays_down = self.hold_start().await? || stays_down;
         self.prepare_service(stays_down).await?;
         self.select_settings(Moment::Stop { stays_down }).await?;
+        // The manager may start the installed binary as soon as this process has exited.
+        if self.follower.is_some()
+            && !stays_down
+            && !self.is_locked().await
+            && let Ok(Some(installed)) = self.installed().await
+        {
+            self.raise_shared(installed).await;
+        }
         self.forget_refused_stop().await;
         self.crashes.begin_restart();
         self.release_restart_guard().await;
@@ -93,6 +101,13 @@ impl Executor {
         time_limit: Millis,
     ) -> Result<EffectOutput, Failure> {
         fail_point("start.before");
+        // An operator may have started the shared file. Moving the node and unlocking its copy would
+        // let the next reboot start an older binary on that process's data.
+        if self.follower.is_some()
+            && let Ok(Some(running)) = RunningProcess::find(&*self.process, &self.digests).await
+        {
+            require_binary(running.digest, *digest)?;
+        }
         // A rollback or a recovery must start the database even if the move fails.
         let relocated = self.relocate().await;
         if matches!(launch_config, LaunchConfig::Configured { .. }) {
@@ -106,6 +121,8 @@ impl Executor {
             .and_then(|it| it.process)
             .is_some_and(is_alive);
         self.select_settings(Moment::Start { is_running }).await?;
+        // This also precedes the unlock, after which any restart can run the binary.
+        self.raise_shared(*digest).await;
         let (install, digests) = (self.paths.install.clone(), self.digests.clone());
         let unlock =
             move || digests.keep_across(install.program(), || start_lock::unlock(&install));
@@ -147,15 +164,7 @@ impl Executor {
         self.step_back(true).await;
         fail_point("start.after");
         self.save_start().await;
-        if running.digest != *digest {
-            let (actual, expected) = (running.digest.short(), digest.short());
-            let detail = format!("the database started with binary {actual} instead of {expected}");
-            // The release did not run, so it is not to blame.
-            return Err(Failure {
-                is_own: true,
-                ..Failure::new(FailureKind::Permanent, detail)
-            });
-        }
+        require_binary(running.digest, *digest)?;
         let time_left = time_limit
             .as_duration()
             .saturating_sub(started_at.elapsed());
@@ -176,6 +185,19 @@ impl Executor {
             digest: running.digest,
         })
     }
+}
+
+fn require_binary(actual: Digest, expected: Digest) -> Result<(), Failure> {
+    if actual == expected {
+        return Ok(());
+    }
+    let (actual, expected) = (actual.short(), expected.short());
+    let detail = format!("the database started with binary {actual} instead of {expected}");
+    // The release did not run, so it is not to blame.
+    Err(Failure {
+        is_own: true,
+        ..Failure::new(FailureKind::Permanent, detail)
+    })
 }
 
 fn is_alive(process: Process) -> bool {

@@ -7,6 +7,7 @@
 
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::{Failure, FailureKind};
+use serde::de::DeserializeOwned;
 
 use super::Executor;
 use super::failures::process_failure;
@@ -30,7 +31,7 @@ impl Executor {
             .into_iter()
             .chain(guard)
         {
-            self.run_job(Job::CheckService(change))
+            self.run_job::<()>(Job::CheckService(change))
                 .await
                 .map_err(refusal)?;
         }
@@ -101,7 +102,7 @@ impl Executor {
     /// kept it stopped would keep it down after every reboot.
     pub(super) async fn save_start(&self) {
         if let Some(change) = self.process.unsaved_start().await
-            && let Err(why) = self.run_job(Job::ChangeService(change)).await
+            && let Err(why) = self.run_job::<()>(Job::ChangeService(change)).await
         {
             tracing::warn!(%why, "PM2 will not start the database at boot until you run `pm2 save`");
         }
@@ -127,7 +128,7 @@ impl Executor {
         result
     }
 
-    pub(super) async fn run_job(&self, job: Job) -> Result<(), Unknown> {
+    pub(super) async fn run_job<T: DeserializeOwned>(&self, job: Job) -> Result<T, Unknown> {
         match &self.protector {
             Some(protector) => protector.helper.run(job).await,
             None => Err(Unknown::unavailable("this daemon has no root helper")),

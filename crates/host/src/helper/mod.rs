@@ -33,6 +33,7 @@ pub(crate) mod sandbox;
 pub(crate) mod tools;
 pub(crate) mod trial;
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -49,8 +50,9 @@ pub use self::sandbox::probe as probe_sandbox;
 use self::trial::TrialJob;
 use crate::adapter::Adapter;
 use crate::installation::install::Install;
+use crate::process::launch::Launch;
 use crate::process::pm2::{App, ecosystem};
-use crate::process::{ProcessIdentity, ServiceChange};
+use crate::process::{ProcessIdentity, ServiceChange, Systemd};
 use crate::shared_binary::replace::Replacement;
 use crate::storage::files::io_context;
 use crate::storage::{files, json_file};
@@ -82,8 +84,10 @@ pub enum Job {
     ChangeService(ServiceChange),
     /// Replaces a binary that several nodes share.
     ReplaceShared(Replacement),
-    /// Evaluates a PM2 ecosystem file.
-    EvaluateEcosystem(App, PathBuf),
+    /// Evaluates a PM2 ecosystem file, without and with these variables.
+    EvaluateEcosystem(App, PathBuf, BTreeMap<String, String>),
+    /// Finds the next start of a unit whose environment file the daemon's sandbox hides.
+    ReadUnit(String, Box<Launch>),
     /// Checks that a new data directory is empty and writable.
     InspectNewDirectory(Location),
 }
@@ -159,7 +163,15 @@ pub async fn execute(
         Job::CheckService(change) => encode_status(change.check(install, probe).await),
         Job::ChangeService(change) => encode_status(change.apply(install, probe).await),
         Job::ReplaceShared(replacement) => encode_status(replacement.apply()),
-        Job::EvaluateEcosystem(app, file) => encode(Ok(ecosystem::evaluate(&app, &file).await)),
+        Job::EvaluateEcosystem(app, file, stored) => {
+            encode(Ok(ecosystem::evaluate(&app, &file, &stored).await))
+        }
+        Job::ReadUnit(unit, running) => encode_status(
+            Systemd::new(&unit)
+                .next_start(install, &running)
+                .await
+                .map(|it| it.launch.ok()),
+        ),
         Job::InspectNewDirectory(location) => encode(Ok(new_directory::inspect(&location))),
         Job::ResetSockets(inodes) => encode_status(crate::process::tcp::reset_all(&inodes)),
         Job::ProbeSandbox => encode(sandbox::probe().await),
@@ -202,7 +214,7 @@ fn encode(result: Result<impl Serialize, Unknown>) -> Value {
 }
 
 /// Encodes the result of a job that only succeeds or fails.
-fn encode_status(result: Result<(), impl std::fmt::Display>) -> Value {
+fn encode_status(result: Result<impl Serialize, impl std::fmt::Display>) -> Value {
     encode(result.map_err(|error| Unknown::failed(format!("{error:#}"))))
 }
 

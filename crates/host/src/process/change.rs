@@ -72,13 +72,13 @@ pub enum BindObstacle {
     UnusualPath,
     #[error("the prefix + exempts ExecStart= from mounts")]
     Privileged,
-    #[error("an ExecStartPre= without the prefix + changes the binary, which will be read-only")]
+    #[error("an ExecStartPre= without the prefix + replaces the binary")]
     ChangesBinary,
     #[error("systemd cannot mount it")]
     NoMount,
     #[error("its mode or its file system does not let the unit execute it")]
     NotExecutable,
-    #[error("another drop-in resets BindReadOnlyPaths=")]
+    #[error("another drop-in resets its bind mounts")]
     Overridden,
 }
 

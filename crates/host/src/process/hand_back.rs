@@ -6,10 +6,12 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use super::pm2::ecosystem::EcosystemFile;
+use super::pm2::{App, Recreation};
 use super::relocation::Relocation;
 use super::systemd::drop_in::DropIn;
 use super::systemd::{program, shell_quote};
-use super::{ChangeError, Systemd, pm2, pm2_shell_command, proc};
+use super::{ChangeError, Systemd, pm2, proc};
 use crate::installation::install::Install;
 use crate::installation::start_lock;
 use crate::storage::digests::DigestCache;
@@ -31,15 +33,18 @@ pub enum Step {
         shared: PathBuf,
     },
     RecreateApplication {
-        name: String,
-        home: PathBuf,
+        command: Box<Recreation>,
         shared: PathBuf,
     },
     DeleteCopy(PathBuf),
 }
 
 /// Removes this tool's settings from the service where that is safe. Its file operations block.
-pub async fn run(service: Option<Relocation>, install: &Install) -> Result<Vec<Step>, ChangeError> {
+pub async fn run(
+    service: Option<Relocation>,
+    ecosystem: Option<EcosystemFile>,
+    install: &Install,
+) -> Result<Vec<Step>, ChangeError> {
     let own = install.program().to_owned();
     let is_locked = start_lock::is_locked(install);
     let mut steps = Vec::from_iter(is_locked.then(|| Step::Unlock(own.clone())));
@@ -68,12 +73,10 @@ pub async fn run(service: Option<Relocation>, install: &Install) -> Result<Vec<S
             let is_unmoved = proc::processes().into_iter().flatten().any(is_on_shared)
                 && pm2::dump::saved_programs(&home, &name)
                     .is_some_and(|it| it.first() != Some(&own));
+            let command =
+                Box::new(Recreation::for_upgrade(App { name, home }, ecosystem, install).await);
             let shared = shared.into();
-            Vec::from_iter((!is_unmoved).then_some(Step::RecreateApplication {
-                name,
-                home,
-                shared,
-            }))
+            Vec::from_iter((!is_unmoved).then_some(Step::RecreateApplication { command, shared }))
         }
     };
     if !is_equal && !moves.is_empty() {
@@ -130,17 +133,13 @@ impl fmt::Display for Step {
                 "Set the program in ExecStart= of {unit} to {}, and run `systemctl daemon-reload`.",
                 shared.display()
             ),
-            Self::RecreateApplication { name, home, shared } => {
-                let (name, pm2) = (shell_quote(name), pm2_shell_command(home));
-                write!(
-                    f,
-                    "PM2 starts this node's private copy. At your next upgrade, run this instead of `pm2 restart`, \
-                     with the path of an ecosystem file whose `script` is {}. Like any restart, it can erase the \
-                     vault.\n  file=$(realpath -e ECOSYSTEM_FILE) && {pm2} delete {name} && \
-                     {pm2} start \"$file\" --only {name} && {pm2} save",
-                    shared.display()
-                )
-            }
+            Self::RecreateApplication { command, shared } => write!(
+                f,
+                "PM2 starts this node's private copy. At your next upgrade of {}, run this{} instead of `pm2 restart`. \
+                 Like any restart, it can erase the vault.\n  {command}",
+                shared.display(),
+                command.conditions()
+            ),
             Self::DeleteCopy(own) => write!(
                 f,
                 "The private copy in {} was kept. Delete it last.",

@@ -26,6 +26,7 @@ mod idle;
 pub mod launch;
 mod launch_inputs;
 pub mod lock;
+mod other_program;
 #[cfg(test)]
 mod own_process;
 pub mod pm2;
@@ -48,6 +49,7 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::text::quote_log;
 use aegis_updates_core::host_machine::{LaunchConfig, ManagerStatus};
 use aegis_updates_core::settings::Edit;
+use aegis_updates_core::shared_binary::Access;
 pub use command::CommandBackend;
 pub use error::Error;
 use futures_util::future::BoxFuture;
@@ -128,6 +130,11 @@ pub trait ProcessManager: Send + Sync + 'static {
     /// declare.
     fn declared<'a>(&'a self, _running: &'a Launch) -> BoxFuture<'a, Result<Declared, Error>> {
         Box::pin(async { Ok(Declared::Nothing) })
+    }
+
+    /// Returns how the service reaches a shared binary, or `None` until the manager has been queried.
+    fn shared_access(&self) -> Option<Access> {
+        Some(Access::Direct)
     }
 
     /// Makes the next `stop` or `start` change the settings that the manager has stored.

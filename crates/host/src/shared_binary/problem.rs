@@ -3,6 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::shared_binary::Obstacle;
 
@@ -14,6 +15,12 @@ pub(crate) enum Problem {
     OlderStart,
     /// An upgrade by hand has reached other nodes, but this one has moved.
     Overridden,
+    /// This node has returned to `version`, of which `source` is a copy, but `nodes` have not.
+    HeldBack {
+        nodes: Vec<String>,
+        version: String,
+        source: PathBuf,
+    },
     /// The file should hold `version`, of which `source` is a copy.
     Differs {
         version: String,
@@ -58,6 +65,20 @@ impl Problem {
                 source,
                 cause,
             } => (version, source, cause),
+            Self::HeldBack {
+                nodes,
+                version,
+                source,
+            } => {
+                return format!(
+                    "the shared binary {shared} stays on the newer release for {}, so a start from the ecosystem file would \
+                     undo this node's rollback. To change it back, run `aegis-updates roll {} --file {} --allow-downgrade --nodes {}`",
+                    format_names(nodes),
+                    shell_quote(version),
+                    quote(source),
+                    nodes.join(",")
+                );
+            }
             Self::OlderStart => {
                 return format!(
                     "the database was started from the shared binary {shared}, which may be older than its data. The next \

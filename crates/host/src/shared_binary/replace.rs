@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::binary::install::attributes;
 use crate::binary::install::copy::copy_contents;
 use crate::helper::tools::describe_failure;
-use crate::storage::digests::DigestCache;
+use crate::storage::digests::{FileIdentity, digest_with_identity};
 use crate::storage::files;
 use crate::system::session::{Owner, as_user};
 
@@ -28,6 +28,23 @@ pub struct Replacement {
     /// The release in the daemon's own directory. The database's user can change a private copy.
     pub source: PathBuf,
     pub target: Digest,
+    pub(crate) part: Part,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Part {
+    /// Writes the new file beside the old one.
+    Prepare,
+    /// Renames it. It is written first, unless both files are as `Prepare` has left them.
+    Commit(Option<Prepared>),
+    Discard,
+}
+
+/// The old file and the new one, as they were verified.
+pub(crate) type Prepared = [FileIdentity; 2];
+
+pub(crate) fn temporary_path(path: &Path) -> PathBuf {
+    files::sibling_path(path, ".", ".aegis-updates-part")
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -50,8 +67,10 @@ pub(crate) enum Error {
 
 impl Replacement {
     /// Replaces the file atomically, with the rights of its directory's owner. Blocking.
-    pub(crate) fn apply(&self) -> Result<(), Error> {
-        check_unpackaged(&self.path)?;
+    pub(crate) fn apply(&self) -> Result<Option<Prepared>, Error> {
+        if matches!(self.part, Part::Prepare | Part::Commit(None)) {
+            check_unpackaged(&self.path)?;
+        }
         let (source, parent) = (open(&self.source)?, files::parent(&self.path));
         let directory = File::open(parent.join("."))?;
         // This path still leads to the directory if another user renames a parent.
@@ -62,7 +81,7 @@ impl Replacement {
         // The helper of an earlier daemon may still be writing.
         directory.try_lock().map_err(|_| Error::Busy)?;
         let path = handle.join(self.path.file_name().unwrap_or_default());
-        let temporary = files::sibling_path(&path, ".", ".aegis-updates-part");
+        let temporary = temporary_path(&path);
         let metadata = directory.metadata()?;
         let owner = Owner {
             user: metadata.uid(),
@@ -70,20 +89,47 @@ impl Replacement {
             groups: vec![fs::symlink_metadata(&path)?.gid()],
         };
         let owner = Some(&owner).filter(|it| it.user != 0 && rustix::process::geteuid().is_root());
-        as_user(owner, || {
-            let written = self.write(&source, &temporary, &path);
-            Ok(written.inspect_err(|_| drop(fs::remove_file(&temporary))))
+        let prepared = as_user(owner, || {
+            let result = self.run_part(&source, &temporary, &path);
+            Ok(result.inspect_err(|_| drop(fs::remove_file(&temporary))))
         })??;
-        fail_point("shared.renamed");
-        Ok(directory.sync_all()?)
+        directory.sync_all()?;
+        Ok(prepared)
     }
 
-    fn write(&self, source: &File, temporary: &Path, path: &Path) -> Result<(), Error> {
-        let digests = DigestCache::default();
-        let old = open(path)?;
-        if digests.hash_file(&old)? == self.target {
-            return Ok(());
+    fn run_part(
+        &self,
+        source: &File,
+        temporary: &Path,
+        path: &Path,
+    ) -> Result<Option<Prepared>, Error> {
+        let identity = |it: &Path| Some(FileIdentity::from_metadata(&it.symlink_metadata().ok()?));
+        let prepared = match self.part {
+            Part::Discard => return Ok(fs::remove_file(temporary).map(|()| None)?),
+            Part::Commit(Some(it)) if [path, temporary].map(identity) == it.map(Some) => Some(it),
+            Part::Commit(_) => self.write(source, temporary, path)?,
+            Part::Prepare => return self.write(source, temporary, path),
+        };
+        if prepared.is_some() {
+            fs::rename(temporary, path)?;
+            fail_point("shared.renamed");
         }
+        Ok(None)
+    }
+
+    /// Returns `None` if the file already holds the target.
+    fn write(
+        &self,
+        source: &File,
+        temporary: &Path,
+        path: &Path,
+    ) -> Result<Option<Prepared>, Error> {
+        let old = open(path)?;
+        let before = match digest_with_identity(&old)? {
+            (digest, _) if digest == self.target => return Ok(None),
+            (digest, Some(identity)) if digest == self.current => identity,
+            _ => return Err(Error::Changed),
+        };
         let new = files::create_exclusive(temporary, 0o600)?;
         copy_contents(source, &new)?;
         fail_point("shared.written");
@@ -100,15 +146,14 @@ impl Replacement {
         }
         new.sync_all()?;
         fail_point("shared.synced");
-        if digests.hash_file(&new)? != self.target {
-            return Err(Error::Damaged);
-        }
-        // A file that is open for writing cannot be executed.
-        drop(new);
-        if digests.hash_file(&open(path)?)? != self.current {
+        let (digest, after) = digest_with_identity(&new)?;
+        let after = after
+            .filter(|_| digest == self.target)
+            .ok_or(Error::Damaged)?;
+        if FileIdentity::from_metadata(&path.symlink_metadata()?) != before {
             return Err(Error::Changed);
         }
-        Ok(fs::rename(temporary, path)?)
+        Ok(Some([before, after]))
     }
 }
 
@@ -173,6 +218,33 @@ mod tests {
     }
 
     #[test]
+    fn prepared_file_is_renamed_only_if_neither_file_has_changed() {
+        for (changed, expected) in [
+            ("release", "new"),
+            (".db.aegis-updates-part", "new"),
+            ("db", "bad"),
+        ] {
+            let directory = tempfile::tempdir().unwrap();
+            let root = directory.path().canonicalize().unwrap();
+            let mut job = Replacement {
+                path: root.join("db"),
+                current: Digest::of(b"old"),
+                source: root.join("release"),
+                target: Digest::of(b"new"),
+                part: Part::Prepare,
+            };
+            fs::write(&job.path, "old").unwrap();
+            fs::write(&job.source, "new").unwrap();
+            job.part = Part::Commit(job.apply().unwrap());
+            assert_eq!(fs::read_to_string(&job.path).unwrap(), "old");
+            fs::write(root.join(changed), "bad").unwrap();
+            assert_eq!(job.apply().is_ok(), expected == "new");
+            assert_eq!(fs::read_to_string(&job.path).unwrap(), expected);
+            assert_eq!(files::entries(&root).unwrap().len(), 2);
+        }
+    }
+
+    #[test]
     fn file_is_replaced_only_as_decided() {
         for (content, release, expected) in [
             ("old", "new", "new"),
@@ -187,6 +259,7 @@ mod tests {
                 current: Digest::of(b"old"),
                 source: root.join("release"),
                 target: Digest::of(b"new"),
+                part: Part::Commit(None),
             };
             fs::write(&job.path, content).unwrap();
             fs::set_permissions(&job.path, Permissions::from_mode(0o750)).unwrap();

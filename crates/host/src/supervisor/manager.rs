@@ -212,6 +212,7 @@ impl ProcessManager for BuiltinManager {
                 stopped_by_operator: false,
                 started_on_request: false,
                 is_start_locked: false,
+                other_program: None,
                 drift: unreadable.or_else(|| {
                     let difference = difference.clone().filter(|_| !is_supervised)?;
                     Some(format!(

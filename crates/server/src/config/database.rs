@@ -15,6 +15,7 @@ pub use aegis_updates_host::adapter::http::{
 use aegis_updates_host::installation::install::Install;
 pub use aegis_updates_host::process::StopSignal;
 pub use aegis_updates_host::process::launch::argument;
+use aegis_updates_host::process::pm2::ecosystem::EcosystemFile;
 use aegis_updates_host::storage::files;
 use serde::{Deserialize, Serialize};
 
@@ -42,6 +43,8 @@ pub struct Database {
     pub pm2_home: Option<PathBuf>,
     /// The PM2 ecosystem file that declares the database. Plans apply its edits.
     pub ecosystem_file: Option<PathBuf>,
+    /// The `NAME` of `pm2 start --env NAME`. Empty if that flag is not used.
+    pub ecosystem_env: Option<String>,
     /// Required with `manager = "command"`.
     pub commands: Option<Commands>,
     /// The signal that stops the database. Defaults to SIGTERM.
@@ -147,6 +150,15 @@ pub enum RejoinEvidence {
 }
 
 impl Database {
+    /// `config` is the path of this configuration.
+    pub(crate) fn ecosystem(&self, config: &std::path::Path) -> Option<EcosystemFile> {
+        Some(EcosystemFile::new(
+            self.ecosystem_file.clone()?,
+            self.ecosystem_env.clone(),
+            config,
+        ))
+    }
+
     /// Returns the URL that other hosts use to reach the database.
     pub fn told_address(&self) -> &str {
         self.address_advertised.as_deref().unwrap_or(&self.address)

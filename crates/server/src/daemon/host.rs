@@ -14,7 +14,6 @@ use aegis_updates_core::plans::origins::Origins;
 use aegis_updates_host::adapter::{Adapter, Aegis, Http, RejoinEvidence, aegis, http};
 use aegis_updates_host::binary::Client;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
-use aegis_updates_host::process::pm2::ecosystem::EcosystemFile;
 use aegis_updates_host::process::{
     CommandBackend, ExternalManager, Pm2, ProcessManager, StopMethod, Systemd, proc,
 };
@@ -173,10 +172,9 @@ pub(crate) fn process_manager(
             let home = selection
                 .pm2_home
                 .or_else(|| default_pm2_home(database.user.as_deref()));
-            let (home, file) = (home.ok_or(Error::Pm2Home)?, database.ecosystem_file.clone());
+            let home = home.ok_or(Error::Pm2Home)?;
             external(ExternalManager::new(
-                Pm2::new(selection.unit, home)
-                    .with_ecosystem(file.map(|it| EcosystemFile::new(it, config_path))),
+                Pm2::new(selection.unit, home).with_ecosystem(database.ecosystem(config_path)),
                 install,
                 ledger,
             ))

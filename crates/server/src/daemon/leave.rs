@@ -2,7 +2,7 @@
 //! running. The configuration file is kept, so that the host can join again.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{fmt, fs, io};
 
 use aegis_updates_host::installation::marker;
@@ -30,12 +30,17 @@ pub struct Departure {
 /// Removes the data directory, the control socket, staged releases and the ownership marker.
 ///
 /// Fails if the daemon is running. Most of its file operations block.
-pub async fn leave(config: &Config) -> anyhow::Result<Departure> {
+pub async fn leave(config: &Config, path: &Path) -> anyhow::Result<Departure> {
     let dirs = DataDirectory::of(config);
     let (identity, _lock) = Identity::lock_stopped(&dirs, &config.node.name)?;
     let install = config.database.install();
     // This error's message already includes its cause.
-    let steps = hand_back::run(service(&config.database), &install).await;
+    let steps = hand_back::run(
+        service(&config.database),
+        config.database.ecosystem(path),
+        &install,
+    )
+    .await;
     let steps = steps.map_err(anyhow::Error::msg)?;
     // Delete the staged release and the unused release directories.
     binary::discard(&install).await?;

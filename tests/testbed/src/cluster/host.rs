@@ -225,6 +225,7 @@ impl Host {
             unit: None,
             pm2_home: None,
             ecosystem_file: None,
+            ecosystem_env: None,
             commands: None,
             node_id: None,
             install_path: self.install_path(),

@@ -132,6 +132,8 @@ pub struct ServiceStatus {
     pub state: ServiceState,
     /// The program that the next start executes, if known.
     pub(in crate::process) program: Option<PathBuf>,
+    /// The program and the command line in `ExecStart=`, whatever is mounted there.
+    pub(in crate::process) unit_command: Option<(PathBuf, String)>,
     /// Whether the manager restarts the database automatically after a SIGTERM.
     pub auto_restart: bool,
     /// How long the manager waits before such a restart.
@@ -165,6 +167,7 @@ impl ServiceStatus {
         Self {
             pid: None,
             program: None,
+            unit_command: None,
             state,
             auto_restart: true,
             restart_delay: Duration::ZERO,

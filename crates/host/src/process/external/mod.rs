@@ -28,6 +28,7 @@ use std::time::Duration;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::host_machine::{LaunchConfig, ManagerStatus};
 use aegis_updates_core::settings::Edit;
+use aegis_updates_core::shared_binary::Access;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
@@ -41,7 +42,7 @@ use super::{
     Declared, Error, FAILURE_LOG_LINES, ProcessIdentity, ProcessManager, ServiceChange,
     ServiceNeeds, StopMethod, format_failure, with_age_notice,
 };
-use crate::installation::install::Install;
+use crate::installation::install::{Install, resolve};
 use crate::system::mutex::MutexExt as _;
 
 /// The database is not the daemon's child, so its exit and start are detected by polling.
@@ -114,6 +115,15 @@ impl ProcessManager for ExternalManager {
 
     fn declared<'a>(&'a self, running: &'a Launch) -> BoxFuture<'a, Result<Declared, Error>> {
         Box::pin(self.find_declared(running))
+    }
+
+    fn shared_access(&self) -> Option<Access> {
+        let command = self.cache().status.as_ref()?.1.unit_command.clone();
+        Some(match command {
+            None => Access::Direct,
+            Some((program, _)) if resolve(&program) == program => Access::Covered,
+            Some(_) => Access::CoveredBehindLink,
+        })
     }
 
     fn set_edit(&self, edit: Edit) {

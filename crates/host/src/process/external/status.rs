@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use super::{ExternalManager, ServiceState, ServiceStatus};
 use crate::process::detect::{describe_move, detect_manager, serving_process};
+use crate::process::other_program::OtherProgram;
 use crate::process::{Error, ProcessIdentity, proc};
 use crate::storage::files;
 
@@ -91,6 +92,28 @@ impl ExternalManager {
         Ok(database_process)
     }
 
+    /// A link can move while the status is cached, so this runs for every probe.
+    async fn other_program(&self, status: Option<&ServiceStatus>) -> Option<String> {
+        let (program, line) = status?.unit_command.clone().unzip();
+        let program = program.or(status?.program.clone())?;
+        if program == self.install.program() {
+            return None;
+        }
+        let (install, process, name) = (
+            self.install.clone(),
+            self.cached_process(),
+            self.backend.name(),
+        );
+        files::run_blocking(move || {
+            let running = process
+                .and_then(|it| proc::command_line(it.pid))
+                .unwrap_or_default();
+            let other = OtherProgram::find(&install, &program, line.as_deref(), &running)?;
+            Some(format!("{name} {other}"))
+        })
+        .await
+    }
+
     pub(super) async fn build_manager_status(&self) -> ManagerStatus {
         let recent = self.cache().status.clone();
         let recent = recent.filter(|(queried_at, status)| match status.drift {
@@ -113,6 +136,7 @@ impl ExternalManager {
         // drift fails the update before the node is drained.
         let query_error = problem.clone().filter(|_| status.is_none());
         ManagerStatus {
+            other_program: self.other_program(status.as_ref()).await,
             name: self.backend.name(),
             stopped_by_operator: status
                 .as_ref()

@@ -19,8 +19,13 @@ const DUMP_BYTES_MAX: u64 = 16 << 20;
 /// Returns what root types in place of `pm2` to reach the PM2 in `home`. A bare `pm2` would start
 /// a second PM2 for root.
 pub fn pm2_shell_command(home: &Path) -> String {
+    format!("{} pm2", shell_prefix(home, None))
+}
+
+/// Returns the words that run a command as PM2's user, with its variables, in `directory`.
+pub(super) fn shell_prefix(home: &Path, directory: Option<&Path>) -> String {
     let quote = |path: &Path| shell_quote(&path.to_string_lossy());
-    let mut command = format!("PM2_HOME={} pm2", quote(home));
+    let mut command = format!("PM2_HOME={}", quote(home));
     // A version manager such as nvm installs `pm2` and `node` outside root's PATH.
     let user = controlling_user(home);
     let program = pm2_daemon(home).and_then(|daemon| daemon.find_cli());
@@ -39,6 +44,12 @@ pub fn pm2_shell_command(home: &Path) -> String {
             quote(files::parent(&program))
         );
     }
+    if user != 0 || directory.is_some() {
+        command = format!(
+            "env -C {} {command}",
+            quote(directory.unwrap_or(Path::new("/")))
+        );
+    }
     if user == 0 {
         return command;
     }
@@ -48,7 +59,7 @@ pub fn pm2_shell_command(home: &Path) -> String {
         .find(|line| line.split(':').nth(2) == Some(user.to_string().as_str()));
     let name = entry.and_then(|line| line.split(':').next());
     let name = name.map_or_else(|| format!("\"$(id -nu {user})\""), shell_quote);
-    format!("runuser -u {name} -- env -C / {command}")
+    format!("runuser -u {name} -- {command}")
 }
 
 /// Returns root only if no other user owns a directory or link on the way to `home`, because `pm2`

@@ -10,6 +10,11 @@ const library = path.join(fs.realpathSync(program), "../../lib");
 const { parseConfig } = require(path.join(library, "Common.js"));
 const schema = require(path.join(library, "tools/Config.js"));
 
+// They arrive in one variable, so that they cannot change how Node.js starts.
+const { STORED_VARIABLES, ...own } = process.env;
+const shell = { ...own, ...JSON.parse(STORED_VARIABLES ?? "{}") };
+process.env = { ...shell };
+
 /** @type {(value: unknown) => string} */
 const text = (value) => (typeof value === "object" ? JSON.stringify(value) : String(value));
 
@@ -24,14 +29,25 @@ function evaluate() {
   const app = [config.apps ?? config.pm2 ?? config].flat().find((it) => String(it.name) === name);
   if (!app) return null;
   const { args, env, ...other } = app;
-  const words = schema.validateJSON({ script: "any", args }).config.args ?? [];
-  const profiles = Object.keys(other).filter((key) => key.startsWith("env_"));
+  const { max_memory_restart, min_uptime } = other;
+  const parsed = schema.validateJSON({ script: "any", args, max_memory_restart, min_uptime }).config;
+  // `pm2 start` passes on what the file has added to its environment, as dotenv does.
+  const loaded = Object.entries(process.env).filter(([key, value]) => shell[key] !== value && !other.filter_env);
+  const profiles = Object.fromEntries(Object.entries(other).filter(([key]) => key.startsWith("env_")));
+  // `--env NAME` also adds the variables of `deploy.NAME` that `env` lacks.
+  for (const [target, deploy] of Object.entries(config.deploy ?? {})) {
+    const added = Object.entries(deploy?.env ?? {}).filter(([key]) => env?.[key] === undefined);
+    if (added.length > 0) profiles[`env_${target}`] = { ...Object.fromEntries(added), ...profiles[`env_${target}`] };
+  }
   return {
-    settings: { arguments: words.map(text), variables: texts(env) },
-    profiles: Object.fromEntries(profiles.map((key) => [key, texts(other[key])])),
-    other: texts(other),
+    settings: { arguments: (parsed.args ?? []).map(text), variables: texts({ ...Object.fromEntries(loaded), ...env }) },
+    profiles: Object.fromEntries(Object.entries(profiles).map(([key, values]) => [key, texts(values)])),
+    other: texts({ ...other, max_memory_restart: parsed.max_memory_restart, min_uptime: parsed.min_uptime }),
   };
 }
+
+/** @type {string[]} */
+const missing = [];
 
 /**
  * Returns the keys that change if every missing variable of the shell has a value.
@@ -41,7 +57,12 @@ function evaluate() {
 function computedKeys(first) {
   /** @type {(app: typeof first) => Record<string, string>[]} */
   const groups = ({ settings, profiles }) => [{ args: text(settings.arguments) }, settings.variables, ...Object.values(profiles)];
-  process.env = new Proxy({ ...process.env }, { get: (env, key) => Reflect.get(env, key) ?? "7" });
+  /** @type {(key: string | symbol) => string} */
+  const supply = (key) => {
+    missing.push(String(key));
+    return "7";
+  };
+  process.env = new Proxy({ ...process.env }, { get: (env, key) => Reflect.get(env, key) ?? supply(key) });
   try {
     const second = groups(evaluate() ?? first);
     return groups(first).flatMap((one, at) => Object.keys({ ...one, ...second[at] }).filter((key) => one[key] !== second[at][key]));
@@ -53,7 +74,7 @@ function computedKeys(first) {
 let result;
 try {
   const app = evaluate();
-  result = app ? { Ok: { ...app, computed: computedKeys(app) } } : { Err: "NoSuchApp" };
+  result = app ? { Ok: { ...app, computed: computedKeys(app), missing } } : { Err: "NoSuchApp" };
 } catch (error) {
   // The message can quote the file, which holds secrets.
   result = { Err: { Throws: error instanceof Error ? String(Reflect.get(error, "code") ?? error.name) : "Error" } };

@@ -1,7 +1,7 @@
 //! Finds and evaluates an application's ecosystem file.
 //!
-//! The file is code, even if it is named `.json`. It is evaluated only for `adopt`, a preview or a
-//! plan, as PM2's user and with a time limit.
+//! The file is code, even if it is named `.json`. It is evaluated as PM2's user and with a time
+//! limit, and never periodically.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
@@ -41,6 +41,8 @@ pub struct EcosystemFile {
     pub path: PathBuf,
     /// Where `adopt` stores its evaluation.
     pub adopted: PathBuf,
+    /// The `NAME` of `pm2 start --env NAME`, if it is configured. Empty for no section.
+    pub env: Option<String>,
 }
 
 /// What the file declares for one application. It has no `Debug`, because it holds secrets.
@@ -54,6 +56,12 @@ pub struct Evaluation {
     pub other: BTreeMap<String, String>,
     /// The variables, and `args`, whose value depends on the shell or differs in each evaluation.
     pub computed: BTreeSet<String>,
+    /// The variables that the file reads from the shell, and that had no value.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub missing: BTreeSet<String>,
+    /// The result with the application's stored variables in the environment, if that differs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub with_stored: Option<Box<Self>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -78,8 +86,9 @@ pub enum EvaluationError {
 
 impl EcosystemFile {
     /// `config` is the path of the node's configuration file.
-    pub fn new(path: PathBuf, config: &Path) -> Self {
+    pub fn new(path: PathBuf, env: Option<String>, config: &Path) -> Self {
         Self {
+            env,
             path,
             adopted: config.with_extension("ecosystem"),
         }
@@ -104,7 +113,7 @@ pub async fn find(app: &App, launch: &Launch, binary: &Path) -> Option<(PathBuf,
         // No operator has named this file, so it must not be another user's.
         if tried.insert(path.clone())
             && guarded::is_controlled_by(&path, user)
-            && let Ok(evaluation) = evaluate(app, &path).await
+            && let Ok(evaluation) = evaluate(app, &path, &launch.environment).await
         {
             return Some((path, evaluation));
         }
@@ -112,8 +121,52 @@ pub async fn find(app: &App, launch: &Launch, binary: &Path) -> Option<(PathBuf,
     None
 }
 
-/// Blocks briefly. The daemon calls it in its root helper, because its sandbox may hide the file.
-pub(crate) async fn evaluate(app: &App, path: &Path) -> Result<Evaluation, EvaluationError> {
+/// Evaluates the file without and with the `stored` variables, because the operator's shell may have
+/// had any of them. The daemon calls it in its root helper, because its sandbox may hide the file.
+pub(crate) async fn evaluate(
+    app: &App,
+    path: &Path,
+    stored: &BTreeMap<String, String>,
+) -> Result<Evaluation, EvaluationError> {
+    let none = BTreeMap::new();
+    let both = async |directory| {
+        tokio::try_join!(
+            run(app, path, directory, &none),
+            run(app, path, directory, stored)
+        )
+    };
+    let (mut plain, mut with_stored) = both(files::parent(path)).await?;
+    // Without `cwd`, PM2 has stored where `pm2 start` ran, which is where dotenv looks.
+    if let Some(directory) = stored.get("pm_cwd").map(Path::new)
+        && directory != files::parent(path)
+        && !plain.other.contains_key("cwd")
+        && pm2_daemon(&app.home)
+            .is_some_and(|it| guarded::is_controlled_by(directory, it.owner.user))
+    {
+        (plain, with_stored) = both(directory).await?;
+    }
+    // dotenv leaves a variable that already has a value as it is.
+    for (name, value) in stored
+        .iter()
+        .filter(|(name, _)| plain.settings.variables.contains_key(*name))
+    {
+        with_stored
+            .settings
+            .variables
+            .entry(name.clone())
+            .or_insert_with(|| value.clone());
+    }
+    plain.with_stored = (with_stored != plain).then(|| with_stored.into());
+    Ok(plain)
+}
+
+/// Blocks briefly.
+async fn run(
+    app: &App,
+    path: &Path,
+    directory: &Path,
+    variables: &BTreeMap<String, String>,
+) -> Result<Evaluation, EvaluationError> {
     let daemon = pm2_daemon(&app.home).ok_or(EvaluationError::NoPm2)?;
     let pm2 = daemon.find_cli().ok_or(EvaluationError::NoPm2)?;
     if !path.is_file() {
@@ -124,15 +177,12 @@ pub(crate) async fn evaluate(app: &App, path: &Path) -> Result<Evaluation, Evalu
     }
     let mut command = daemon.command(Path::new("node"), &app.home);
     command
+        .env("STORED_VARIABLES", serde_json::json!(variables).to_string())
         .args(["-e", include_str!("ecosystem.js"), "--"])
         .arg(pm2)
         .arg(path)
         .arg(&app.name);
-    let output = timeout(
-        TIME_LIMIT,
-        output::capture(command.current_dir(files::parent(path))),
-    )
-    .await;
+    let output = timeout(TIME_LIMIT, output::capture(command.current_dir(directory))).await;
     let output = output
         .map_err(|_| EvaluationError::TimedOut)?
         .map_err(|_| EvaluationError::NoResult)?;

@@ -8,7 +8,9 @@ mod advice;
 mod daemon;
 pub(super) mod dump;
 pub mod ecosystem;
+pub(crate) mod edits;
 mod log;
+mod recreate;
 mod rpc;
 mod stored;
 
@@ -30,6 +32,7 @@ pub(crate) use self::daemon::is_pm2;
 use self::daemon::pm2_daemon;
 pub use self::dump::{BootRisk, boot_risk};
 use self::ecosystem::EcosystemFile;
+pub use self::recreate::Recreation;
 pub use self::stored::{App, StoredApp};
 use super::external::{ServiceBackend, ServiceState, ServiceStatus, run, run_unchecked};
 use super::launch::Launch;
@@ -292,6 +295,7 @@ impl ProcessEntry {
             pid,
             state,
             program: pm_exec_path,
+            unit_command: None,
             auto_restart: autorestart,
             restart_delay: Duration::from_millis(
                 as_number(&restart_delay)
@@ -435,6 +439,7 @@ mod tests {
             "\"status\":\"online\",\"watch\":false,\"kill_timeout\":1600,\"restart_time\":4",
         );
         let expected = ServiceStatus {
+            unit_command: None,
             pid: Some(7),
             program: None,
             state: ServiceState::Up,

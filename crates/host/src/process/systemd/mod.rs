@@ -37,7 +37,7 @@ use crate::storage::files;
 /// The shortest safe `TimeoutStopSec`. The database may need this long to save its data.
 const MIN_STOP_TIMEOUT: Duration = Duration::from_secs(300);
 const PROPERTIES: &str = "LoadState,ActiveState,SubState,Job,MainPID,NRestarts,Restart,RestartUSec,KillMode,TimeoutStopUSec,\
-    Result,ExecStartPre,ExecStart,ExecMainCode,ExecMainStatus,Environment,EnvironmentFiles,BindReadOnlyPaths,DropInPaths,\
+    Result,ExecStartPre,ExecStart,ExecMainCode,ExecMainStatus,Environment,EnvironmentFiles,BindPaths,BindReadOnlyPaths,DropInPaths,\
     ExecStartEx,Transient,RefuseManualStart,RefuseManualStop,RuntimeDirectoryPreserve,ControlPID,ControlGroup,ExecStop";
 
 /// The output of `systemctl show`.
@@ -197,6 +197,9 @@ fn service_status(unit: &str, properties: &Properties, processes: UnitProcesses)
     ServiceStatus {
         pid: processes.database,
         program: properties.program(),
+        unit_command: properties
+            .program()
+            .zip(drift::command_line(properties).map(str::to_owned)),
         state,
         auto_restart,
         restart_delay: parse_time_span(properties.get("RestartUSec")).unwrap_or_default(),

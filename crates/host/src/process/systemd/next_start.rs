@@ -42,7 +42,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 type Variables = BTreeMap<String, String>;
 
 impl Systemd {
-    pub(super) async fn next_start(
+    pub(crate) async fn next_start(
         &self,
         install: &Install,
         running: &Launch,

@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{StatVfsMountFlags, statvfs};
 use tokio::process::Command;
 
 use super::drop_in::{DropIn, plain_path};
@@ -13,6 +14,7 @@ use crate::installation::install::Install;
 use crate::process::change::BindObstacle;
 use crate::process::external::run_unchecked;
 use crate::process::{ChangeError, proc};
+use crate::storage::files;
 
 /// The settings that decide whether a unit can execute a file.
 const ACCESS_SETTINGS: &str = "User,Group,SupplementaryGroups,DynamicUser,PrivateUsers,ProtectSystem,ProtectHome,\
@@ -46,23 +48,37 @@ impl Properties {
         let (program, own) = (self.program()?, install.program());
         let is_mounted = install.shared().is_some_and(|shared| {
             let mount = format!("{}:{}", own.display(), shared.display());
-            self.get("BindReadOnlyPaths").contains(&mount)
+            ["BindPaths", "BindReadOnlyPaths"]
+                .iter()
+                .any(|it| self.get(it).contains(&mount))
                 && !is_privileged(self.get("ExecStartEx"))
         });
         Some(if is_mounted { own.into() } else { program })
     }
 
-    /// Finds a command of the unit that would not work with a read-only mount at `shared`.
+    /// Whether the unit's sandbox makes the directory of `shared` read-only. Blocking.
+    fn is_read_only(&self, shared: &Path) -> bool {
+        let seen_by = |pid| {
+            statvfs(format!(
+                "/proc/{pid}/root{}",
+                files::parent(shared).display()
+            ))
+            .ok()
+        };
+        self.main_pid()
+            .and_then(seen_by)
+            .is_some_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY))
+    }
+
+    /// Finds a command of the unit that would not work with a mount at `shared`.
     fn bind_obstacle(&self, shared: &Path) -> Option<BindObstacle> {
         let changes_binary = |command: &str| {
             let words = || command.split(' ').map(Path::new);
-            let has =
-                |names: &[&str]| words().any(|it| names.iter().any(|name| it.ends_with(name)));
-            let is_recursive = has(&["-R", "--recursive"]);
-            has(&["chown", "chgrp", "chmod", "setcap", "cp", "mv", "install"])
-                && words().any(|it| {
-                    it == shared || is_recursive && it.has_root() && shared.starts_with(it)
-                })
+            words().any(|it| {
+                ["cp", "mv", "install"]
+                    .iter()
+                    .any(|name| it.ends_with(name))
+            }) && words().any(|it| it == shared)
         };
         if is_privileged(self.get("ExecStartEx")) {
             return Some(BindObstacle::Privileged);
@@ -91,9 +107,14 @@ impl Systemd {
         ChangeError::CannotBind { unit, own, why }
     }
 
-    fn bind_setting(&self, install: &Install) -> Result<String, ChangeError> {
+    /// The mount is as writable as the file was, because a start script may run `chmod` or `chown`.
+    fn bind_setting(&self, install: &Install, unit: &Properties) -> Result<String, ChangeError> {
+        let setting = match install.shared().is_some_and(|it| unit.is_read_only(it)) {
+            true => "BindReadOnlyPaths",
+            false => "BindPaths",
+        };
         match plain_path(install.program()).zip(install.shared().and_then(plain_path)) {
-            Some((own, shared)) => Ok(format!("BindReadOnlyPaths=\"{own}\":\"{shared}\"")),
+            Some((own, shared)) => Ok(format!("{setting}=\"{own}\":\"{shared}\"")),
             None => Err(self.cannot_bind(install, BindObstacle::UnusualPath)),
         }
     }
@@ -107,7 +128,9 @@ impl Systemd {
     ) -> Result<(), ChangeError> {
         self.check_reloadable().await?;
         let shared = install.shared().unwrap_or(install.program());
-        let commands = self.show(&self.unit, "ExecStartEx,ExecStartPreEx").await?;
+        let commands = self
+            .show(&self.unit, "ExecStartEx,ExecStartPreEx,MainPID")
+            .await?;
         if let Some(why) = commands.bind_obstacle(shared) {
             return Err(self.cannot_bind(install, why));
         }
@@ -125,7 +148,10 @@ impl Systemd {
         for (name, values) in self.show(&self.unit, ACCESS_SETTINGS).await?.0 {
             command.args(values.lines().map(|it| format!("--property={name}={it}")));
         }
-        command.arg(format!("--property={}", self.bind_setting(install)?));
+        command.arg(format!(
+            "--property={}",
+            self.bind_setting(install, &commands)?
+        ));
         command.arg(shared).args(probe);
         // The binary's own status does not matter, because it lacks the unit's variables.
         match run_unchecked("systemd", command).await?.status.code() {
@@ -137,10 +163,20 @@ impl Systemd {
 
     /// Makes the unit start the install path from its next start on.
     pub(crate) async fn bind(&self, install: &Install) -> Result<(), ChangeError> {
-        let text = format!(
+        let unit = self
+            .show(&self.unit, "MainPID,ExecStartPre,RefuseManualStart")
+            .await?;
+        let mut text = format!(
             "# aegis-updates gives this node its own copy of the shared binary.\n[Service]\n{}\n",
-            self.bind_setting(install)?
+            self.bind_setting(install, &unit)?
         );
+        // A `chmod` in a start script would otherwise lift the start lock.
+        if !unit.get("ExecStartPre").is_empty() && unit.get("RefuseManualStart") != "yes" {
+            text += &format!(
+                "[Unit]\nConditionFileIsExecutable={}\n",
+                install.program().display()
+            );
+        }
         self.add(DropIn::Bind, &text).await?;
         match self.properties().await?.mounted_program(install) {
             Some(program) if install.is_own(&program) => Ok(()),
@@ -162,19 +198,12 @@ mod tests {
             ("ExecStartPreEx", "/opt/db --help", "", None),
             (
                 "ExecStartPreEx",
-                "/bin/chmod +x /opt/db",
+                "/bin/cp /new /opt/db",
                 "",
                 Some(ChangesBinary),
             ),
-            (
-                "ExecStartPreEx",
-                "/bin/chown -R a /opt",
-                "",
-                Some(ChangesBinary),
-            ),
-            ("ExecStartPreEx", "/bin/chown -R a /opt", "privileged", None),
-            ("ExecStartPreEx", "/bin/chown -R a /opt/data", "", None),
-            ("ExecStartPreEx", "/bin/chown a /opt", "", None),
+            ("ExecStartPreEx", "/bin/cp /new /opt/db", "privileged", None),
+            ("ExecStartPreEx", "/bin/chown -R a /opt", "", None),
         ] {
             let output = format!("{name}={{ path=/x ; argv[]={command} ; flags={flags} ; pid=0 }}");
             let obstacle = Properties::parse(&output).bind_obstacle(Path::new("/opt/db"));
@@ -185,6 +214,8 @@ mod tests {
     #[test]
     fn path_cannot_add_a_setting() {
         let install = Install::from(Path::new("/own")).with_shared(Some("/db\nUser=root".into()));
-        Systemd::new("a").bind_setting(&install).unwrap_err();
+        Systemd::new("a")
+            .bind_setting(&install, &Properties::parse(""))
+            .unwrap_err();
     }
 }

@@ -8,9 +8,9 @@ use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::{Failure, FailureKind};
 
 use super::next::{NextStart, Source};
-use crate::process::pm2::App;
+use crate::process::pm2::Recreation;
 use crate::process::systemd::shell_quote;
-use crate::process::{self, Hidden, pm2_shell_command};
+use crate::process::{self, Hidden};
 use crate::storage::files;
 
 const MOVE_ADVICE: &str = "Revert the edit, or see docs/reference/settings.md to move the node";
@@ -28,7 +28,7 @@ pub(crate) enum Note {
         "no ecosystem file is known, so PM2 keeps its stored settings. For later edits, set \
          `database.ecosystem_file` as docs/reference/settings.md describes"
     )]
-    NoFile(ByHand),
+    NoFile(Box<Recreation>),
     #[error(
         "the ecosystem file {} cannot be evaluated, so no edit of it is applied: {why}. Correct that, or remove \
          `database.ecosystem_file`", .path.display()
@@ -37,16 +37,22 @@ pub(crate) enum Note {
     /// Omits the parser's message, which can quote the value of a variable.
     #[error(
         "edits of the ecosystem file cannot be detected, so none is applied: {0}. Delete that file, revert \
-         any pending edit, run `aegis-updates restart` and answer no, then edit again"
+         any pending edit, restart the daemon, then edit again"
     )]
     UnreadableBaseline(files::Error),
+    /// Holds the possible values of `--env`.
+    #[error(
+        "no edit of the ecosystem file is applied, because it is not certain which --env is in use. Set \
+         `database.ecosystem_env` to one of {0:?}, and restart the daemon"
+    )]
+    UncertainEnv(Vec<String>),
     #[error("a plan cannot apply the edit of {} in the ecosystem file", quote_keys(.0))]
-    NotApplied(BTreeSet<String>, ByHand),
+    NotApplied(BTreeSet<String>, Box<Recreation>),
     #[error(
         "PM2 keeps its own value of {}, which differed from the ecosystem file's before any edit",
         quote_keys(.0)
     )]
-    Differs(BTreeSet<String>, ByHand),
+    Differs(BTreeSet<String>, Box<Recreation>),
     /// `detail` is worded to follow "the database".
     #[error("with the new settings, the old binary {detail}. {advice}")]
     OldBinaryFails {
@@ -55,13 +61,6 @@ pub(crate) enum Note {
     },
     #[error("the old binary could not be tried with the new settings: {0}")]
     OldBinaryNotTried(Unknown),
-}
-
-/// The commands with which an operator applies an ecosystem file.
-#[derive(Debug)]
-pub(crate) struct ByHand {
-    pub app: App,
-    pub path: Option<PathBuf>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -94,7 +93,7 @@ pub(crate) enum Refusal {
 }
 
 impl Note {
-    const fn by_hand(&self) -> Option<&ByHand> {
+    fn by_hand(&self) -> Option<&Recreation> {
         match self {
             Self::NoFile(steps) | Self::NotApplied(_, steps) | Self::Differs(_, steps) => {
                 Some(steps)
@@ -105,7 +104,11 @@ impl Note {
 
     pub fn for_preview(&self) -> String {
         match self.by_hand() {
-            Some(steps) => format!("{self}. To apply the file by hand, {steps}"),
+            Some(steps) => format!(
+                "{self}. To apply the file by hand, run `aegis-updates node drain NODE --reason settings`, \
+                 then{} `{steps}`, then `aegis-updates node undrain NODE`",
+                steps.conditions()
+            ),
             None => self.to_string(),
         }
     }
@@ -189,20 +192,6 @@ impl fmt::Display for NextStart {
 impl fmt::Debug for NextStart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
-    }
-}
-
-impl fmt::Display for ByHand {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let pm2 = pm2_shell_command(&self.app.home);
-        let name = shell_quote(&self.app.name);
-        let file = quote_path(self.path.as_deref().unwrap_or(Path::new("/PATH/TO/FILE")));
-        write!(
-            f,
-            "run `aegis-updates node drain NODE --reason settings`, then, with your usual --env, `file={file} && test -f \"$file\" && \
-             {pm2} restart {name} --kill-timeout 300000 && {pm2} delete {name} && {pm2} start \"$file\" --only {name} && \
-             {pm2} save`, then `aegis-updates node undrain NODE`"
-        )
     }
 }
 

@@ -126,7 +126,7 @@ impl Session<'_> {
             }
         }
         let staged = Staged::new(intent.plan, allows_drift, next, earlier.as_ref());
-        if staged.is_ecosystem() && !staged.next.edit.is_empty() && !allows_drift {
+        if staged.next.is_drift() && !allows_drift {
             return Err(Refusal::Drift(staged.next.into()));
         }
         // An earlier rehearsal says nothing about these settings.

@@ -30,6 +30,9 @@ pub(crate) struct NextStart {
     pub edit: Edit,
     /// Describes the change in words that follow "starts". `None` if nothing changes.
     pub description: Option<String>,
+    /// The edit is in a file that the daemon's probes cannot read, so they report no drift.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_unprobed: bool,
 }
 
 /// Where an operator edits the settings.
@@ -57,6 +60,7 @@ impl NextStart {
             description: edit.describe(&before),
             before,
             edit,
+            is_unprobed: false,
         }
     }
 
@@ -83,12 +87,26 @@ impl NextStart {
     ) -> Result<(Self, Vec<Note>), Error> {
         Ok(match manager.declared(running).await? {
             Declared::Nothing => (Self::new(Source::Unknown, running, running.clone()), vec![]),
-            Declared::Unit(start) => Self::of_unit(*start, running),
+            Declared::Unit(start) => Self::of_unit(*start, helper, running).await,
             Declared::Pm2(stored) => Self::of_app(*stored, helper, running).await,
         })
     }
 
-    fn of_unit(start: UnitStart, running: &Launch) -> (Self, Vec<Note>) {
+    /// Whether the edit needs `--allow-drift`, although the process manager reports no drift.
+    pub fn is_drift(&self) -> bool {
+        !self.edit.is_empty()
+            && (self.is_unprobed || matches!(self.source, Source::Ecosystem { .. }))
+    }
+
+    async fn of_unit(mut start: UnitStart, helper: &Helper, running: &Launch) -> (Self, Vec<Note>) {
+        let is_unprobed = matches!(start.launch, Err(Hidden::UnreadableFile(_)));
+        if is_unprobed
+            && let Ok(Some(launch)) = helper
+                .run(Job::ReadUnit(start.unit.clone(), running.clone().into()))
+                .await
+        {
+            start.launch = Ok(launch);
+        }
         let mut notes = Vec::new();
         if start.needs_reload {
             notes.push(Note::NotLoaded(start.unit.clone()));
@@ -96,6 +114,7 @@ impl NextStart {
         notes.extend(start.launch.clone().err().map(Note::Hidden));
         let launch = start.launch.unwrap_or_else(|_| running.clone());
         let mut next = Self::new(Source::Unit(start.unit), running, launch);
+        next.is_unprobed = is_unprobed;
         // systemd may have expanded a variable into an argument.
         let values = running
             .database_variables()
@@ -122,6 +141,7 @@ impl NextStart {
             description: edit.describe(&stored.settings),
             before: stored.settings,
             edit,
+            is_unprobed: false,
         };
         (next, notes)
     }

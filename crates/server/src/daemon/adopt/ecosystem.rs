@@ -29,7 +29,7 @@ pub(super) fn find(
     };
     let (path, evaluation) = std::thread::scope(|scope| scope.spawn(search).join().ok()?)?;
     let text = serde_json::to_string(&Versioned::new(&evaluation)).ok()?;
-    Some((EcosystemFile::new(path, config), text))
+    Some((EcosystemFile::new(path, None, config), text))
 }
 
 pub(super) fn describe(file: Option<&str>) -> String {

@@ -1,6 +1,8 @@
 //! Keeps a shared file on the highest version that its nodes run, and this node's private copy on
 //! the binary that the operator last started. One pass runs every second.
 
+mod first_start;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -10,7 +12,7 @@ use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::HealthProbe;
 use aegis_updates_core::plans::spec::Binary;
 use aegis_updates_core::plans::version::is_below;
-use aegis_updates_core::shared_binary::{Decision, History, Sharer, decide, highest};
+use aegis_updates_core::shared_binary::{Access, Decision, History, Sharer, decide, highest};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
@@ -20,7 +22,7 @@ use crate::binary::install::running::install_running_binary;
 use crate::helper::Job;
 use crate::process::{ProcessIdentity, RunningProcess, ServiceNeeds, proc};
 use crate::shared_binary::problem::{Cause, Problem};
-use crate::shared_binary::replace::Replacement;
+use crate::shared_binary::replace::{Part, Prepared, Replacement};
 use crate::shared_binary::{Neighbor, Neighbors, servers};
 use crate::storage::files::{io_failure, run_blocking};
 use crate::storage::json_file;
@@ -45,6 +47,10 @@ struct State {
     /// The history as it is on disk. `None` until it has been read.
     stored: Option<History>,
     failure: Option<(Instant, Cause)>,
+    /// The replacement that waits for the first start of this binary.
+    prepared: Option<(Digest, Option<Prepared>)>,
+    /// This daemon has looked for a replacement that an earlier one prepared.
+    is_tidy: bool,
 }
 
 /// The file and its nodes, as one pass found them.
@@ -89,9 +95,21 @@ impl Survey {
             .find(|path| path.exists())
     }
 
-    /// A plan may still correct the file, so nothing is reported during an update.
+    fn held_back(&self, own: &Sharer, paths: &HostPaths) -> Option<Problem> {
+        let nodes = own.held_back_by(self.file, &self.sharers);
+        let binary = own.history.settled.as_ref().filter(|_| !nodes.is_empty())?;
+        Some(Problem::HeldBack {
+            nodes: nodes.iter().map(ToString::to_string).collect(),
+            version: binary.version.clone(),
+            source: paths.install.program().into(),
+        })
+    }
+
+    /// A plan may still correct the file, so during an update only a started release is reported.
     fn problem(&self, cause: Cause, paths: &HostPaths) -> Option<Problem> {
-        let (binary, node) = self.highest().filter(|_| self.targets().next().is_none())?;
+        let (binary, node) = self
+            .highest()
+            .filter(|(it, _)| self.targets().all(|target| target == it.digest))?;
         Some(Problem::Differs {
             version: binary.version.clone(),
             source: self
@@ -137,7 +155,11 @@ impl Executor {
         let Some(follower) = &self.follower else {
             return Ok(false);
         };
-        let state = &mut *follower.state.lock().await;
+        self.run_pass(follower, &mut *follower.state.lock().await)
+            .await
+    }
+
+    async fn run_pass(&self, follower: &Follower, state: &mut State) -> Result<bool, Unknown> {
         let latest = self.latest.borrow().clone();
         let Some(node) = latest.ledger.as_ref().map(|ledger| &ledger.node) else {
             return Ok(false);
@@ -152,10 +174,14 @@ impl Executor {
             self.link.is_quarantined(it)
         });
         let is_due = matches!(decision, Decision::AwaitMoves | Decision::Replace(_));
-        // The nodes move during the first update, so that the file can follow its soak at once.
+        // The nodes move during the first update, so that the file can follow it at once.
         let must_move = is_due || survey.targets().any(|target| target != survey.file);
         // One node replaces the file, or reports why it must not.
-        let is_first = survey.highest().is_some_and(|(_, it)| it.name == *node);
+        let is_first = survey.highest().is_some_and(|(binary, first)| {
+            first.name == *node
+                || state.own.updating_to.is_some()
+                    && state.own.history.settled.as_ref() == Some(binary)
+        });
         state
             .failure
             .take_if(|(at, _)| !must_move || at.elapsed() >= RETRY_DELAY);
@@ -167,19 +193,34 @@ impl Executor {
             } else {
                 Ok(())
             };
-            state.own.has_moved = must_move && result.is_ok();
+            let had_moved =
+                std::mem::replace(&mut state.own.has_moved, must_move && result.is_ok());
+            if state.own.has_moved && !had_moved {
+                // Another node's update may be waiting for this report.
+                self.survey(follower, state, node, &latest).await?;
+            }
             if let Decision::Replace(binary) = &decision
                 && is_first
                 && result.is_ok()
             {
+                let prepared = state.prepared.take().filter(|(it, _)| *it == binary.digest);
+                let part = Part::Commit(prepared.and_then(|(_, it)| it));
                 result = self
-                    .replace_shared(&follower.path, &survey, binary.digest)
-                    .await;
+                    .replace_shared(&follower.path, &survey, binary.digest, part)
+                    .await
+                    .map(drop);
             }
             state.failure = result.err().map(|cause| (Instant::now(), cause));
         }
-        let is_overridden =
-            decision == Decision::Keep && self.is_overridden(&survey, &latest).await;
+        let is_known = state
+            .own
+            .history
+            .followed
+            .as_ref()
+            .is_some_and(|it| it.digest == survey.file);
+        let is_overridden = decision == Decision::Keep
+            && !(is_known && state.own.access == Access::CoveredBehindLink)
+            && self.is_overridden(&survey, &latest).await;
         let cause = match decision {
             Decision::Report(_, obstacle) => is_first.then_some(Cause::Obstacle(obstacle)),
             _ => state.failure.clone().map(|(_, cause)| cause),
@@ -188,10 +229,15 @@ impl Executor {
             .clone()
             .ok()
             .flatten()
-            .or(is_overridden.then_some(Problem::Overridden));
+            .or(is_overridden.then_some(Problem::Overridden))
+            .or_else(|| survey.held_back(&state.own, &self.paths));
         follower
             .problem
             .send_replace(problem.or_else(|| survey.problem(cause?, &self.paths)));
+        if !must_move {
+            self.discard_prepared(&follower.path, state, survey.file)
+                .await;
+        }
         refreshed.map(|_| is_due && state.failure.is_none())
     }
 
@@ -216,11 +262,17 @@ impl Executor {
         let mut own = state.own.clone();
         own.running = latest.running_digest();
         own.updating_to = latest.updating_to();
+        own.is_in_plan = self.link.active_plan().is_some();
+        own.access = self.process.shared_access().unwrap_or(own.access);
+        // The file may hold the binary that this node is about to leave.
+        own.history
+            .follow(file, false, &[(node.clone(), Some(state.own.clone()))]);
         if let Some(digest) = latest.settled(boot_clock::now_ms()) {
             let version = latest.running().map(|it| it.version);
             let version = version.or_else(|| self.link.version_of(digest));
-            let binary = version.map(|version| Binary { version, digest });
-            own.history.settled = binary.or(own.history.settled);
+            if let Some(version) = version {
+                own.history.settle(Binary { version, digest });
+            }
         }
 
         let (path, digests) = (follower.path.clone(), self.digests.clone());
@@ -289,7 +341,7 @@ impl Executor {
             .running()
             .or(loading.filter(|it| latest.running_digest() == Some(it.digest)));
         let running = running.filter(|it| latest.installed() != Some(it.digest));
-        let Some(running) = running.filter(|_| latest.is_idle()) else {
+        let Some(running) = running.filter(|_| latest.is_between_actions()) else {
             return Ok(None);
         };
         let process = RunningProcess::find(&*self.process, &self.digests).await;
@@ -306,7 +358,7 @@ impl Executor {
         // A plan installed the copy if the cluster knows its version.
         let planned = latest.installed().and_then(|it| self.link.version_of(it));
         if planned.is_some_and(|version| is_below(&running.version, &version)) {
-            return Ok(Some(Problem::OlderStart));
+            return Ok(latest.is_idle().then_some(Problem::OlderStart));
         }
         tracing::info!(version = running.version, "updating the private copy");
         let path = self.paths.install.program().to_owned();
@@ -341,12 +393,14 @@ impl Executor {
         path: &Path,
         survey: &Survey,
         target: Digest,
-    ) -> Result<(), Cause> {
+        part: Part,
+    ) -> Result<Option<Prepared>, Cause> {
         let job = Job::ReplaceShared(Replacement {
             path: path.into(),
             current: survey.file,
             source: survey.stored(target, &self.paths).ok_or(Cause::NoRelease)?,
             target,
+            part,
         });
         self.run_job(job).await.map_err(Cause::NotReplaced)
     }

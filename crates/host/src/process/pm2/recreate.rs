@@ -1,0 +1,167 @@
+//! The command with which an operator deletes an application and starts it from its ecosystem file.
+//!
+//! PM2 resolves relative paths from the caller's directory, and cannot undo `pm2 delete`. The command
+//! therefore runs where the application was started, and makes its checks first.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use super::advice::shell_prefix;
+use super::ecosystem::{self, EcosystemFile, Evaluation};
+use super::edits::Comparison;
+use super::{App, Pm2, StoredApp};
+use crate::installation::install::{Install, resolve};
+use crate::process::systemd::shell_quote;
+use crate::storage::files;
+
+/// Fails unless PM2's parser finds the application in the file, and its program exists.
+const FILE_CHECK: &str = r#"node -e "const [,pm2,file,name]=process.argv,all=require(path.join(fs.realpathSync(pm2),\"../../lib/Common\")).parseConfig(fs.readFileSync(file),file),app=[all.apps||all].flat().find(it=>it.name==name);fs.accessSync(path.resolve(app.cwd||\".\",app.script))" "$(command -v pm2)" "$0""#;
+/// Fails if the file has sections, and the operator has not chosen one.
+const ENV_CHECK: &str =
+    r#"{ ! grep -q env_ "$0" || : "${APP_ENV?export your usual --env, or an empty value}"; }"#;
+
+#[derive(Debug, Clone)]
+pub struct Recreation {
+    app: App,
+    file: Option<PathBuf>,
+    directory: Option<PathBuf>,
+    /// The value of `--env`, if it is certain.
+    env: Option<String>,
+    /// The program that the file names.
+    script: Option<PathBuf>,
+    /// The binary that `script` must equal, because another version would start without data checks.
+    binary: Option<PathBuf>,
+    /// The stored variables that the file takes from the shell.
+    inherited: Vec<String>,
+}
+
+impl Recreation {
+    pub(crate) fn new(stored: &StoredApp, file: Option<&Evaluation>, env: Option<&str>) -> Self {
+        let stored_path = |key: &str| stored.settings.variables.get(key).map(PathBuf::from);
+        let path = stored.ecosystem.as_ref().map(|it| it.path.clone());
+        let declared = |key: &str| file?.other.get(key).map(Path::new);
+        let (working_dir, beside_file) =
+            (stored_path("pm_cwd"), path.as_deref().map(files::parent));
+        let directory = match (declared("cwd"), working_dir.as_deref()) {
+            (Some(cwd), Some(now)) => {
+                let mut candidates = beside_file.into_iter().chain(now.ancestors());
+                candidates
+                    .find(|it| resolve(&it.join(cwd)) == resolve(now))
+                    .or(beside_file)
+            }
+            (_, now) => now,
+        };
+        let base = directory.map(|it| it.join(declared("cwd").unwrap_or(Path::new(""))));
+        let script = base
+            .zip(declared("script"))
+            .map(|(base, it)| base.join(it).components().collect());
+        let is_inherited = |name: &&String| {
+            stored.settings.variables.contains_key(*name)
+                && name
+                    .chars()
+                    .all(|it| it.is_ascii_alphanumeric() || it == '_')
+        };
+        Self {
+            inherited: file
+                .iter()
+                .flat_map(|it| &it.missing)
+                .filter(is_inherited)
+                .cloned()
+                .collect(),
+            app: stored.app.clone(),
+            directory: directory.map(Path::to_owned),
+            env: env.map(str::to_owned),
+            // A wrapper can be a command on the PATH.
+            script: script.filter(|_| stored.is_direct),
+            binary: stored_path("pm_exec_path").filter(|_| stored.is_direct),
+            file: path,
+        }
+    }
+
+    /// Returns the command for an upgrade by hand. What PM2 does not report is left to the operator.
+    pub(crate) async fn for_upgrade(
+        app: App,
+        file: Option<EcosystemFile>,
+        install: &Install,
+    ) -> Self {
+        let pm2 = Pm2::new(app.name.clone(), app.home.clone()).with_ecosystem(file.clone());
+        let Ok(stored) = pm2.stored_app(install).await else {
+            let file = file.map(|it| it.path);
+            return Self {
+                app,
+                file,
+                directory: None,
+                env: None,
+                script: None,
+                inherited: Vec::new(),
+                binary: None,
+            };
+        };
+        let evaluation = match &file {
+            Some(file) => ecosystem::evaluate(&app, &file.path, &stored.settings.variables)
+                .await
+                .ok(),
+            None => None,
+        };
+        let comparison = evaluation.as_ref().map(|it| Comparison {
+            earlier: it,
+            current: it,
+            stored: &stored.settings,
+        });
+        let env = comparison.and_then(|it| it.certain_env(file.as_ref()?.env.as_deref()));
+        Self {
+            binary: None,
+            ..Self::new(&stored, evaluation.as_ref(), env)
+        }
+    }
+
+    /// Returns what the operator must supply, as words that follow "run".
+    pub(crate) fn conditions(&self) -> String {
+        match (&self.directory, self.inherited.join(", ").as_str()) {
+            (None, _) => ", in your usual directory,".to_owned(),
+            (_, "") => String::new(),
+            (_, names) => format!(", with your usual {names} exported,"),
+        }
+    }
+}
+
+impl fmt::Display for Recreation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let quote = |path: &Path| shell_quote(&path.to_string_lossy());
+        let name = shell_quote(&self.app.name);
+        let mut check = match (&self.script, &self.binary) {
+            (Some(script), Some(binary)) if script != binary => {
+                format!(" && cmp {} {}", quote(script), quote(binary))
+            }
+            (Some(script), _) => format!(" && test -x {}", quote(script)),
+            (None, _) => format!(" && {FILE_CHECK} {name}"),
+        };
+        for name in &self.inherited {
+            // The trace must not show the value.
+            check += &format!(" && printenv {name} >/dev/null");
+        }
+        let env = match self.env.as_deref() {
+            Some("") => String::new(),
+            Some(env) => format!(" --env {}", shell_quote(env)),
+            None => {
+                check += &format!(" && {ENV_CHECK}");
+                r#" ${APP_ENV:+--env "$APP_ENV"}"#.to_owned()
+            }
+        };
+        // The restart raises the timeout, so that `delete` lets the database save its data.
+        let steps = format!(
+            "test -r \"$0\"{check} && pm2 restart {name} --kill-timeout 300000 && pm2 delete {name} && \
+             pm2 start \"$0\" --only {name}{env} && pm2 save"
+        );
+        write!(
+            f,
+            "file={} && {} sh -xc {} \"$file\"",
+            quote(self.file.as_deref().unwrap_or(Path::new("/PATH/TO/FILE"))),
+            shell_prefix(
+                &self.app.home,
+                Some(self.directory.as_deref().unwrap_or(Path::new(".")))
+            ),
+            shell_quote(&steps)
+        )
+    }
+}
