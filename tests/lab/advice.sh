@@ -71,7 +71,7 @@ finish_plan() {
         timeout 150 aegis-updates watch || code=$?
         ((code == 13)) || break
         aegis-updates status | tee status.log
-        remedy=$(grep -oP 'aegis-updates (plan resume|node retry|node accept|rollback)[^`]*' status.log | grep -m 1 -ve --accept-loss) || break
+        remedy=$(grep -oP 'aegis-updates (plan resume|node retry|rollback)[^`]*$' status.log | grep -m 1 -ve --accept-loss) || break
         echo remedy >> advice
         type_command "$remedy" || true
     done

@@ -97,6 +97,11 @@ lab_disk() { # HOST
         mount -o loop "$at.disk" "$at" && cp -a "$at.old/upper" "$at" && sync -f "$at" && rm -rf "$at.old"
 }
 
+# Save and restore the disk of a stopped host.
+lab_save() { copy_disk "$1" "$LAB/$1.disk" "$LAB/$1.image"; }
+lab_restore() { copy_disk "$1" "$LAB/$1.image" "$LAB/$1.disk"; }
+copy_disk() { umount "$LAB/$1" && cp --sparse=always --remove-destination "$2" "$3" && mount -o loop "$LAB/$1.disk" "$LAB/$1"; }
+
 lab_reboot() { lab_cut "$1"; lab_boot "$1"; lab_wait "$1"; }
 
 lab_down() {

@@ -41,7 +41,10 @@ roll_until() { # STEP
     kill -STOP "${pids[@]}" || true
     cat roll.log
     each_node write_if_updated
-    [[ $1 != shared.* ]] || has_reached serving
+    # Under PM2, the shared file is replaced before the release's first start. Under systemd, after its soak.
+    if [[ $1 == shared.* ]]; then
+        if uses_pm2; then exits_with 1 has_reached serving; else has_reached serving; fi
+    fi
     # Aegis does not sync its files, and that loss is not under test.
     find /opt/*/data written.* -type f -exec sync {} +
     sync .

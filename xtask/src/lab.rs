@@ -23,6 +23,8 @@ use crate::{dist, packages, real_aegis, released};
 pub const SETUP_TESTS: &str = "host_setups";
 pub const UPGRADE_TESTS: &str = "real_aegis::package_upgrade";
 pub const DATA_TESTS: &str = "real_aegis::packaged";
+/// `setups` leaves these slow tests to `cargo xtask suites`.
+pub const POWER_CUT_TESTS: &str = "host_setups::power_cuts::";
 
 /// The commit and version of the release that moves nodes, but never replaces their shared binary.
 const UPGRADED_RELEASE: (&str, &str) = ("5f6b0fe0", "0.3.0");
@@ -128,7 +130,9 @@ fn run_tests(filter: &str, manager: &str) -> Result<(), Failure> {
     let build_env = lab_env()?;
     let mut tests = ignored_tests(&build_env, "e2e")?;
     prepare(&build_env, &mut tests)?;
-    run(tests.env("MANAGER", manager).arg(filter))
+    run(tests
+        .env("MANAGER", manager)
+        .args([filter, "--skip", POWER_CUT_TESTS]))
 }
 
 fn test_package_upgrade() -> Result<(), Failure> {

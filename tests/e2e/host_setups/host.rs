@@ -109,6 +109,16 @@ impl Host {
         self.power_on();
     }
 
+    /// Saves the host's own disk. The power must be off.
+    pub fn save_disk(&self) {
+        self.lab.run(&format!("lab_save {}", self.number));
+    }
+
+    /// Returns the disk to its saved state. The power must be off.
+    pub fn restore_disk(&self) {
+        self.lab.run(&format!("lab_restore {}", self.number));
+    }
+
     fn install(&self) {
         let package = std::env::var("PACKAGE").expect("run this with `cargo xtask lab setups`");
         self.copy(package.as_ref(), "/var/tmp/package.deb");

@@ -5,9 +5,11 @@
 //! In the scripts, `form` adopts the database and creates a one-node cluster, `unit` writes and
 //! starts a service, and `within N` repeats a command for up to N seconds. `host.rs` defines them.
 
+mod advice;
 mod dead_host;
 pub mod host;
 mod mishaps;
+mod power_cuts;
 mod privileges;
 mod settings;
 mod shared_binary;

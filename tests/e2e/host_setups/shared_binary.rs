@@ -64,3 +64,43 @@ fn leaving_removes_the_mount_only_between_equal_binaries() {
         eval "$(grep '^  rm ' said)"; rm -r /opt/aegis-updates; systemctl restart a b; within 20 serves 1.1.0 9091"#,
     );
 }
+
+/// The units start `current/aegis-server`, after a script that changes the mode of every file.
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
+fn deploy_directory_is_kept_and_a_start_of_another_file_is_refused() {
+    let host = Host::boot();
+    host.run(
+        r#"for version in 1.0.0 1.1.0; do install -D /releases/$version /opt/aegis/$version/aegis-server; done
+        ln -s 1.0.0 /opt/aegis/current; chown -R aegis: /opt/aegis
+        printf '#!/bin/sh\nchmod -R go-w /opt/aegis\n' | install /dev/stdin /opt/prepare
+        for node in a:9090 b:9091; do
+            name=${node%:*} port=${node#*:}
+            unit $name User=aegis Restart=always ExecStartPre=/opt/prepare \
+                "ExecStart=/opt/aegis/current/aegis-server --port $port --data-dir /var/lib/aegis/$name --node-id $name"
+            within 20 serves healthy $port
+        done
+        aegis-updates --yes adopt --set-up > /dev/null
+        roll 1.1.0 --nodes a --start-timeout 15s; serves 1.1.0
+        systemctl restart b; within 20 serves 1.0.0 9091"#,
+    );
+    host.run(
+        r#"restart() { timeout 90 aegis-updates --yes restart --nodes a --allow-downtime --soak 1s --drain-grace 0s --ready-settle 0s "$@"; }
+        state() { systemctl show a -p MainPID; aegis-updates journal export | grep -ci '"permitted"'; }
+        is_refused() {
+            before=$(state)
+            if restart "$@" > output 2>&1; then cat output; exit 1; fi
+            cat output; grep -qF /opt/aegis/1.1.0/aegis-server output; [ "$(state)" = "$before" ]; serves 1.1.0
+        }
+        edit_unit() { sed -i "$1" /etc/systemd/system/a.service; systemctl daemon-reload; }
+        ln -sfn 1.1.0 /opt/aegis/current; is_refused; ln -sfn 1.0.0 /opt/aegis/current
+        edit_unit s/current/1.1.0/; is_refused --allow-drift; edit_unit s/1.1.0/current/
+        restart; serves 1.1.0; cmp /releases/1.0.0 /opt/aegis/1.0.0/aegis-server"#,
+    );
+    // Without `node leave`, the mounts outlive the package.
+    host.run(
+        "dpkg --force-unsafe-io --no-triggers --purge aegis-updates > output 2>&1; cat output
+        for node in a b; do grep -qF /etc/systemd/system/$node.service.d/zz-aegis-updates-bind.conf output; done
+        systemctl restart a; within 20 serves 1.1.0",
+    );
+}
