@@ -59,6 +59,12 @@ pub const SUITES: &[Suite] = &[
         MANY_SEEDS,
     ),
     suite(
+        "member-simulation",
+        "simulation",
+        "recovery_with_members",
+        MANY_SEEDS,
+    ),
+    suite(
         "fence-simulation",
         "simulation",
         "recovery_with_fence",
@@ -129,6 +135,10 @@ pub const SUITES: &[Suite] = &[
             "rounds::habits::random_rounds_do_no_harm",
             &[],
         )
+    },
+    Suite {
+        build_kind: BuildKind::WithLab,
+        ..suite("shared-file-cuts", "e2e", crate::lab::POWER_CUT_TESTS, &[])
     },
     Suite {
         build_kind: BuildKind::WithLab,

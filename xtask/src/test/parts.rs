@@ -43,6 +43,7 @@ pub const PARTS: &[Part] = &[
             "xtask simulate --primary",
             "xtask simulate --settings",
             "xtask simulate --fence",
+            "xtask simulate --members",
             LONG_SEARCHES,
         ],
     ),
@@ -56,7 +57,11 @@ pub const PARTS: &[Part] = &[
     part("restores", Alone, &["xtask suites cluster-restores"]),
     part("chaos", Alone, &["xtask suites --rounds 200 cluster-chaos"]),
     part("setups", Lab, &["xtask lab setups"]),
-    part("habits", Lab, &["xtask suites habit-rounds"]),
+    part(
+        "habits",
+        Lab,
+        &["xtask suites habit-rounds shared-file-cuts"],
+    ),
     part("hosts", Lab, &["xtask suites host-rounds"]),
     part("package-upgrade", Lab, &["xtask lab upgrade"]),
     part(
