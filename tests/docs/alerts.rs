@@ -84,12 +84,17 @@ fn example_check_exceeds_its_bound_only_with_errors() {
             .trim_matches(['"', ' '])
     };
     let query = format!("({}) > bool {}", setting("query ="), setting("most ="));
+    let series =
+        |code| format!("haproxy_backend_http_responses_total{{proxy='databases',code='{code}'}}");
     let group = |(values, exceeds): (&str, u8)| {
-        let series = "haproxy_backend_http_responses_total{proxy='databases',code='4xx'}";
         let expected = json!([{ "labels": "{}", "value": exceeds }]);
         json!({
             "interval": "15s",
-            "input_series": [{ "series": series, "values": values }],
+            "input_series": [
+                { "series": series("5xx"), "values": values },
+                // Clients get 401 after every restart, which must not fail a roll.
+                { "series": series("4xx"), "values": "0+150x8" },
+            ],
             "promql_expr_test": [{ "expr": query, "eval_time": "2m", "exp_samples": expected }],
         })
     };
