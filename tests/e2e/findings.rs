@@ -93,11 +93,18 @@ async fn findings_come_before_the_first_drain() {
     let dialogue = [START, (QUESTION, "\n"), (QUESTION, "n\n")];
     let declined = converse(&cluster, &roll(&["1.1.0"]), &dialogue, CANCELLED).await;
     let (before, _) = declined.split_once(QUESTION).unwrap();
-    for finding in [LOSS, "the new binary reports version 1.1.0"] {
-        assert!(before.contains(finding), "{finding}");
-        assert_eq!(declined.matches(finding).count(), 1, "{finding}");
-    }
-    assert!(before.contains("restarting on the old binary took under"));
+    assert!(before.contains(LOSS));
+    assert_eq!(declined.matches(LOSS).count(), 1);
+    let routine = [
+        "the new binary reports version 1.1.0",
+        "restarting on the old binary took under",
+    ];
+    assert!(!routine.iter().any(|it| declined.contains(it)));
+    assert_output(
+        &run_cli(&cluster, "n1", &["plan", "show", "p-2"]).await,
+        0,
+        &routine,
+    );
 
     // Ctrl-C leaves the plan paused, and the same command asks again without another rehearsal.
     let one_node = roll(&["1.1.0", "--nodes", "n2"]);

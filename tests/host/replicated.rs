@@ -41,6 +41,7 @@ fn manager(root: &Path, port: &Port) -> Arc<BuiltinManager> {
 
 pub fn protector(root: &Path, port: &Port, settings: Value) -> Protector {
     Protector {
+        stop_unit: None,
         adapter: adapter(settings),
         process: manager(root, port),
         link: Arc::new(FakeCluster::new()),

@@ -296,6 +296,13 @@ pub enum Verb {
         #[arg(long)]
         isolated: bool,
     },
+    /// Export the secrets of a database that systemd is stopping. Started by systemd
+    #[command(hide = true)]
+    ExportSecrets {
+        /// Configuration file
+        #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]
+        config: PathBuf,
+    },
     /// Save and select the settings for connecting to a cluster
     #[command(subcommand)]
     Context(crate::commands::context::ContextVerb),

@@ -107,6 +107,7 @@ async fn dispatch(session: &Session, verb: Verb) -> CommandResult {
         | Verb::Serve(_)
         | Verb::RunDatabase { .. }
         | Verb::DataHelper { .. }
+        | Verb::ExportSecrets { .. }
         | Verb::ManPages { .. }
         | Verb::Context(_)
         | Verb::Completions { .. } => Err(Failure::usage(NEEDS_DAEMON)),

@@ -4,10 +4,8 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_core::advice::forecast::{ClientImpact, Forecast, SettingsForecast};
-use aegis_updates_core::data::reading::Reading;
 
 use crate::adapter::aegis::command_line::CommandLine;
-use crate::adapter::aegis::count::{Context, KnownItems, Server};
 use crate::helper::Job;
 use crate::helper::file_jobs::Location;
 use crate::installation::install::Install;
@@ -17,8 +15,8 @@ use crate::protection::catalog::Catalog;
 use crate::protection::peers::local_settings;
 use crate::protection::preview::DataPreview;
 use crate::protection::settings::NextStart;
+use crate::protection::volatile;
 use crate::storage::files::run_blocking;
-use crate::system::wall_clock::unix_ms;
 
 pub struct Forecaster<'a> {
     pub catalog: &'a Catalog,
@@ -132,33 +130,10 @@ impl Forecaster<'_> {
     /// Returns the models that have records, except those that a plan carries across the restart.
     async fn erased_models(&self, launch: &Launch) -> BTreeSet<String> {
         let adapter = &self.catalog.adapter;
-        let context = Context {
-            server: Server::Live {
-                started_unix_ms: 0,
-                has_copy: false,
-            },
-            known: KnownItems::default(),
-            graph: None,
-            unix_ms: unix_ms(),
-        };
-        match adapter.count(&context, async { Ok(None) }).await {
-            Ok((reading, _)) => {
-                let losses = reading.losses(&Reading::default()).into_iter();
-                let mut models: BTreeSet<_> = losses.map(|loss| loss.model).collect();
-                // Each start creates this user again.
-                if launch.environment.contains_key("AEGIS_ADMIN_USERNAME")
-                    && reading.total("users") == Some(1)
-                {
-                    models.remove("users");
-                }
-                &models - &adapter.models_in_memory()
-            }
-            // Without a login, every model may have records, and none can be carried.
-            Err(why) if why.is_login() => {
-                let stored: BTreeSet<_> = adapter.model_files().into_keys().collect();
-                &(&stored - &adapter.added_models()) | &adapter.models_in_memory()
-            }
-            Err(_) => BTreeSet::new(),
+        let models = volatile::models(adapter, launch).await.unwrap_or_default();
+        match adapter.probe_count().await {
+            Err(why) if why.is_login() => models,
+            _ => &models - &adapter.models_in_memory(),
         }
     }
 }

@@ -1,13 +1,14 @@
 //! Runs `doctor`, in the daemon's sandbox if it has one, and prints the results.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_cli::output::term::{self, note};
 use aegis_updates_cli::{Exit, Format, output};
 use aegis_updates_server::config::{Config, DEFAULT_PATH};
 use aegis_updates_server::daemon::adopt::installed_paths;
-use aegis_updates_server::daemon::doctor;
 use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
+use aegis_updates_server::daemon::{doctor, shutdown_export};
 use serde::{Deserialize, Serialize};
 
 use super::host_setup::start_command;
@@ -29,7 +30,7 @@ pub struct Check {
     pub config: PathBuf,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
     Ok,
@@ -37,7 +38,7 @@ pub enum Status {
     Fail,
 }
 
-/// Runs `doctor`, which checks this host's setup and prints one line per check. If the default
+/// Runs `doctor`, which checks this host's setup and prints each problem once. If the default
 /// configuration does not exist, it checks each of the host's daemons.
 pub async fn doctor(path: &Path, format: Format) -> Exit {
     let mut others = installed_paths();
@@ -48,17 +49,15 @@ pub async fn doctor(path: &Path, format: Format) -> Exit {
     };
     let (mut checks, mut exit) = (Vec::new(), Exit::Reached);
     for file in &paths {
-        if file != path {
-            term::data(&format!("# {}", file.display()));
-        }
         let Ok(config) = read(file) else {
             exit = Exit::Configuration;
             continue;
         };
-        let diagnosis = diagnose(&config, file).await;
-        print(&diagnosis);
-        checks.extend(diagnosis.checks);
+        checks.extend(diagnose(&config, file).await.checks);
     }
+    report(&checks, paths.len())
+        .iter()
+        .for_each(|line| term::data(line));
     for other in others {
         note!(
             "This host has another daemon. To check it, run `aegis-updates doctor --config {}`",
@@ -74,21 +73,41 @@ pub async fn doctor(path: &Path, format: Format) -> Exit {
     exit
 }
 
-fn print(diagnosis: &Diagnosis) {
-    for Check {
-        name,
-        status,
-        message,
-        ..
-    } in &diagnosis.checks
-    {
-        let message = message.as_deref().unwrap_or_default();
-        term::data(&match status {
-            Status::Ok => format!("ok   {name}"),
-            Status::Warn => format!("warn {name}: {message}"),
-            Status::Fail => format!("FAIL {name}: {message}"),
+/// Names a check's daemons unless it concerns all of them. Passed checks are only counted.
+fn report(checks: &[Check], daemons: usize) -> Vec<String> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for check in checks {
+        let message = match (&check.message, check.name.as_str()) {
+            (Some(message), _) => message,
+            (None, shutdown_export::CHECK) => "a reboot keeps the secrets",
+            (None, _) => continue,
+        };
+        let daemon = check
+            .config
+            .file_stem()
+            .unwrap_or_default()
+            .to_string_lossy();
+        groups
+            .entry((check.status, &check.name, message))
+            .or_default()
+            .push(daemon);
+    }
+    let passed = checks.iter().filter(|it| it.status == Status::Ok).count();
+    let mut lines = Vec::from_iter(
+        (passed > 0).then(|| format!("ok   {passed} of {} checks passed", checks.len())),
+    );
+    for ((status, name, message), names) in groups {
+        let label = match status {
+            Status::Ok => "ok  ",
+            Status::Warn => "warn",
+            Status::Fail => "FAIL",
+        };
+        lines.push(match names.len() < daemons {
+            true => format!("{label} {name}: on {}: {message}", names.join(", ")),
+            false => format!("{label} {name}: {message}"),
         });
     }
+    lines
 }
 
 pub async fn diagnose(config: &Config, path: &Path) -> Diagnosis {

@@ -21,6 +21,7 @@ mod bootstrap;
 mod compat;
 mod doctor;
 mod host_setup;
+mod leave;
 mod login;
 mod set_up;
 
@@ -39,7 +40,6 @@ use aegis_updates_core::access::secret::JoinTicket;
 use aegis_updates_host::supervisor;
 use aegis_updates_raft::pki::Authority;
 use aegis_updates_server::config::check::check;
-use aegis_updates_server::config::database::Manager;
 use aegis_updates_server::config::load::load;
 use aegis_updates_server::config::{Config, LogFormat};
 use aegis_updates_server::daemon::adopt::{AdoptOptions, installed_paths};
@@ -77,6 +77,15 @@ pub async fn run(cli: Cli) -> Exit {
             Ok(()) => Exit::Reached,
             Err(message) => fail(Exit::Internal, message),
         },
+        Verb::ExportSecrets { config } => {
+            match aegis_updates_server::daemon::shutdown_export::run(&config).await {
+                Ok(()) => Exit::Reached,
+                Err(why) => fail(
+                    Exit::Unavailable,
+                    why.context("the secrets were not exported"),
+                ),
+            }
+        }
         Verb::Adopt {
             config,
             port,
@@ -113,39 +122,12 @@ pub async fn run(cli: Cli) -> Exit {
             config,
             join_token_file,
         })) => join(&config, &join_token_file, &globals).await,
-        Verb::Node(NodeVerbs::Node(NodeVerb::Leave { config })) => leave(&config, &globals).await,
+        Verb::Node(NodeVerbs::Node(NodeVerb::Leave { config })) => {
+            leave::run(&config, &globals).await
+        }
         verb => return cli::run(globals, verb).await,
     };
     term::finish(exit)
-}
-
-/// Runs `node leave`. It cannot be undone, so without `--yes` it only explains what it would do.
-async fn leave(path: &Path, globals: &Globals) -> Exit {
-    let Ok(config) = read(path) else {
-        return Exit::Configuration;
-    };
-    let (node, data_dir) = (&config.node.name, config.node.data_dir.display());
-    if !globals.yes {
-        note!(
-            "This deletes {data_dir}, including this host's copy of the cluster state. First run \
-             `aegis-updates cluster remove {node}` on another member and stop the daemon on this \
-             host. Then run this command again with `--yes`."
-        );
-        return Exit::Refused;
-    }
-    match aegis_updates_server::daemon::leave::leave(&config, path).await {
-        Ok(departure) => {
-            note!("{departure}");
-            // `Manager::Own` is the built-in supervisor.
-            if config.database.manager.unwrap_or(Manager::Own) == Manager::Own {
-                note!(
-                    "warning: the database will not be restarted after a crash unless systemd or PM2 manages it"
-                );
-            }
-            Exit::Reached
-        }
-        Err(message) => fail(Exit::Refused, message),
-    }
 }
 
 /// Runs the daemon until it receives SIGTERM or SIGINT.

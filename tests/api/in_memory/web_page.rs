@@ -75,6 +75,7 @@ async fn static_files_are_public_with_strict_csp() {
         "/roll.js",
         "/upload.js",
         "/sha256.js",
+        "/summary.js",
     ] {
         let request = Request::get(path).body(Body::empty()).unwrap();
         let response = router(&server.api).oneshot(request).await.unwrap();

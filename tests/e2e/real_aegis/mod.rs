@@ -59,8 +59,11 @@ const EXPORT_FILE: &str = "updater/data-checks/carried.json";
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(32);
 
 // Phrases in the output of a plan.
-const CARRIED: &str = "secrets across the restart";
+const CARRIED: &str = "secrets kept";
+/// The end of the summary's first row, and the start of the next.
+const REPLAYED: &str = "replayed Clients";
 const CONVERTED: &str = "converted documents for the previous binary";
+/// Only `plan show` has this.
 const WILL_CONVERT: &str = "so a rollback converts them";
 
 /// The models to fill before a test. SQL rows come only from the traffic.

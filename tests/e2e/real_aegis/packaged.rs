@@ -17,8 +17,8 @@ use tokio::process::Command;
 
 use super::traffic::{ALL_MODELS, Client, Model, Traffic};
 use super::{
-    CARRIED, CONVERTED, NEW, OLD, SEEDED_MODELS, assert_nothing_missing, prebuilt_server, seed,
-    wait_for_files,
+    CARRIED, CONVERTED, NEW, OLD, REPLAYED, SEEDED_MODELS, assert_nothing_missing, prebuilt_server,
+    seed, wait_for_files,
 };
 use crate::data_loss::{ROLLED_BACK, assert_output};
 use crate::rounds::data::releases::{build_hook_library, with_hook};
@@ -187,7 +187,7 @@ async fn roll_and_rollback() {
     .await;
     let rolled = run_on_host(lab, 1, "sleep 5; aegis-updates watch p-1").await;
     writer.finish(&mut written).await;
-    assert_output(&rolled, 0, &["stored and replayed", CARRIED]);
+    assert_output(&rolled, 0, &[REPLAYED, CARRIED]);
     assert_nothing_missing(&nodes, &written, "after the roll").await;
 
     let writer = start_traffic(2000);

@@ -31,7 +31,8 @@ async fn running_binary_is_rehearsed_after_its_file_was_replaced() {
 
     let binary = fs::read(new.path).unwrap();
     let rolled = node.roll("good", &binary, "--allow-drift").await;
-    assert_output(&rolled, 0, &[WILL_CONVERT]);
+    assert_output(&rolled, 0, &[]);
+    assert_output(&node.run("plan show p-1").await, 0, &[WILL_CONVERT]);
     assert_output(&node.run_plan("rollback").await, 0, &[CONVERTED]);
     assert_eq!(node.client.read(Model::Documents).await, (0..20).collect());
 }
@@ -48,6 +49,7 @@ async fn combined_output_has_each_finding_once() {
         new.sha256
     );
 
+    fs::write(node.path("data/unclaimed.bin"), "records").unwrap();
     let log = File::create(node.path("roll.log")).unwrap();
     let mut roll = node.command(&line);
     roll.stdout(log.try_clone().unwrap()).stderr(log);
@@ -56,5 +58,6 @@ async fn combined_output_has_each_finding_once() {
     let text = fs::read_to_string(node.path("roll.log")).unwrap();
     assert!(status.success(), "{text}");
     let words = Vec::from_iter(text.split_whitespace()).join(" ");
-    assert_eq!(words.matches(WILL_CONVERT).count(), 1, "{text}");
+    assert_eq!(words.matches("unclaimed.bin").count(), 1, "{text}");
+    assert!(!words.contains(WILL_CONVERT), "{text}");
 }

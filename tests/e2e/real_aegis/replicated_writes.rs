@@ -90,7 +90,7 @@ async fn crash_during_the_soak_loses_nothing_and_unprotected_outage_is_reported(
     })
     .await;
     let ended = run_cli(&aegis.cluster, "n1", &["watch", "p-1"]).await;
-    assert_output(&ended, ROLLED_BACK, &["stored and replayed"]);
+    assert_output(&ended, ROLLED_BACK, &[super::REPLAYED]);
     aegis.assert_nothing_missing("after the rollback").await;
     let losses = final_losses(&aegis).await;
     assert!(
@@ -172,7 +172,7 @@ async fn lapsed_protection_is_set_up_again_before_the_stop() {
     aegis.cluster.start_daemon("n2").unwrap();
 
     let ended = run_cli(&aegis.cluster, "n1", &["watch", "p-1"]).await;
-    assert_output(&ended, 0, &["stored and replayed: 1"]);
+    assert_output(&ended, 0, &[" 1 replicated write replayed"]);
     aegis.assert_nothing_missing("after the restart").await;
     assert_eq!(final_losses(&aegis).await, [""; 0]);
 }

@@ -18,7 +18,9 @@ use serde_json::{Value, json};
 use super::interruptions::{Interrupter, Operation, add_secrets};
 use super::sessions::Sessions;
 use super::traffic::{ALL_MODELS, Client, Model, Traffic};
-use super::{AegisCluster, CARRIED, CONVERTED, NEW, OLD, SEEDED_MODELS, WILL_CONVERT, leaks};
+use super::{
+    AegisCluster, CARRIED, CONVERTED, NEW, OLD, REPLAYED, SEEDED_MODELS, WILL_CONVERT, leaks,
+};
 use crate::data_loss::{ROLLED_BACK, assert_output};
 use crate::quorum_loss::{StopMode, resume_daemons, stop_daemons, wait_for_ready_status};
 
@@ -32,7 +34,7 @@ async fn roll_and_rollback_lose_nothing() {
         leaks::assert_export_is_found(&aegis.cluster)
     );
     traffic.finish(&mut aegis.written).await;
-    assert_output(&rolled, 0, &[CARRIED, WILL_CONVERT, "stored and replayed"]);
+    assert_output(&rolled, 0, &[CARRIED, REPLAYED]);
     aegis.assert_nothing_missing("after the roll").await;
     leaks::assert_none(&aegis.cluster, &rolled).await;
 
@@ -130,7 +132,7 @@ async fn roll_and_rollback_lose_nothing_if_daemons_are_killed() {
         ])
         .await;
     let rolled = run_cli(&aegis.cluster, "n1", &["watch", "p-1"]).await;
-    assert_output(&rolled, 0, &[CARRIED, WILL_CONVERT, "stored and replayed"]);
+    assert_output(&rolled, 0, &[CARRIED, REPLAYED]);
     leaks::assert_none(&aegis.cluster, &rolled).await;
 
     let mut interrupter = Interrupter::new(&aegis.cluster);
@@ -176,7 +178,7 @@ async fn stored_writes_survive_a_release_that_crashes() {
     aegis
         .assert_nothing_missing("after the automatic rollback")
         .await;
-    assert_output(&failed, ROLLED_BACK, &["stored and replayed", CARRIED]);
+    assert_output(&failed, ROLLED_BACK, &[REPLAYED, CARRIED]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -231,7 +233,14 @@ async fn cluster_with_users_is_checked_and_needs_no_listener() {
         aegis.roll(&[]),
         leaks::assert_export_is_found(&aegis.cluster)
     );
-    assert_output(&rolled, 0, &["to carry across", CARRIED, WILL_CONVERT]);
+    assert_output(
+        &rolled,
+        0,
+        &["checked on every node", CARRIED, "log in again"],
+    );
+    assert!(rolled.stdout.split(|it| *it == b'\n').count() <= 15);
+    let shown = run_cli(&aegis.cluster, "n1", &["plan", "show", "p-1"]).await;
+    assert_output(&shown, 0, &["to carry across", WILL_CONVERT]);
     for standing in ["replicates nothing", "login sessions"] {
         assert!(!format!("{rolled:?}").contains(standing), "{rolled:?}");
     }

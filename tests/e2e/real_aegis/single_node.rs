@@ -14,14 +14,12 @@ use serde_json::{Value, json};
 
 use super::node::Node;
 use super::traffic::{AcknowledgedIds, Client, Model};
-use super::{
-    CONVERTED, EXPORT_FILE, NEW, OLD, WILL_CONVERT, assert_nothing_missing, prebuilt_server, seed,
-};
+use super::{CONVERTED, EXPORT_FILE, NEW, OLD, assert_nothing_missing, prebuilt_server, seed};
 use crate::data_loss::{FAILED, assert_output};
 use crate::rounds::data::processes;
 use crate::rounds::data::releases::with_hook;
 
-const CARRIED_ALL: &str = "carried 20 secrets and the shield's settings across the restart";
+const CARRIED_ALL: &str = " 20 secrets kept";
 const NEEDS_CONSENT: &str = "add --accept-loss vault";
 const DRAIN: &str = "node drain n1 --reason kernel --allow-downtime --drain-grace 100ms";
 /// The value that the bad release blanks.
@@ -76,12 +74,7 @@ async fn release_that_blanks_values_is_refused(node: &Node, binary: &[u8]) {
 
 async fn good_release_needs_no_flag(node: &Node, binary: &[u8], expected: &Expected) {
     let unclaimed = format!("because no model claims them: {UNCLAIMED_FILE}");
-    let notes = [
-        CARRIED_ALL,
-        WILL_CONVERT,
-        "a restart forgets: streams",
-        &unclaimed,
-    ];
+    let notes = [CARRIED_ALL, "a restart forgets: streams", &unclaimed];
     assert_output(&node.roll("good", binary, "").await, 0, &notes);
     expected.assert_kept(node, "after the roll").await;
     assert_output(

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write as _, stderr, stdin};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::plan::{NodeStatus, Plan, PlanNode, PlanStatus};
@@ -21,12 +21,14 @@ use tokio::sync::oneshot;
 use super::watch;
 use crate::args::Format;
 use crate::exit::{Exit, Failure};
-use crate::options::data_policy::notes;
 use crate::output::term::{self, note, remark};
 use crate::{CommandResult, Session, output};
 
 /// Each plan's nodes as they were when this command printed their findings.
 static SHOWN: Mutex<BTreeMap<PlanId, Vec<PlanNode>>> = Mutex::new(BTreeMap::new());
+
+/// The warnings that this command printed with its preview.
+pub(super) static PREVIEWED: OnceLock<Vec<String>> = OnceLock::new();
 
 fn is_interactive(session: &Session) -> bool {
     !session.globals.yes && session.globals.output == Format::Table && stdin().is_terminal()
@@ -65,7 +67,12 @@ pub(super) fn take(plan: &Plan) -> Option<String> {
         return None;
     }
     shown.insert(plan.id, plan.nodes.clone());
-    let lines = notes(plan);
+    let is_previewed = |_: &PlanNode, note: &str| {
+        PREVIEWED
+            .get()
+            .is_some_and(|it| it.iter().any(|it| it.ends_with(note)))
+    };
+    let lines = watch::totals::notable(plan, is_previewed);
     (!lines.is_empty()).then(|| lines.join("\n"))
 }
 
@@ -82,20 +89,15 @@ pub(super) async fn print_before(session: &Session, fact: &Fact) {
     }
 }
 
-/// Removes the findings that were already printed from a plan's final report. If only stdout is
-/// redirected, the report stays complete.
-pub(super) fn omit_shown(session: &Session, mut response: PlanResponse) -> PlanResponse {
+/// Whether the final report can omit a finding. If only stdout is redirected, it stays complete.
+pub(super) fn was_shown(plan: PlanId, node: &PlanNode, note: &str) -> bool {
     let shown = SHOWN.lock().unwrap_or_else(PoisonError::into_inner);
-    if term::is_one_stream()
-        && session.globals.output == Format::Table
-        && let Some(nodes) = shown.get(&response.plan.id)
-    {
-        for (node, earlier) in response.plan.nodes.iter_mut().zip(nodes) {
-            node.data_notes
-                .retain(|note| !earlier.data_notes.contains(note));
-        }
-    }
-    response
+    let mut earlier = shown
+        .get(&plan)
+        .into_iter()
+        .flatten()
+        .filter(|it| it.node == node.node);
+    term::is_one_stream() && earlier.any(|it| it.data_notes.iter().any(|it| it == note))
 }
 
 pub(super) fn awaits_review(plan: &Plan) -> bool {

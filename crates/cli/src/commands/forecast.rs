@@ -25,8 +25,10 @@ pub(super) fn describe_clients(preview: &Preview) -> String {
                 .push(node.node.as_str());
         }
     }
-    let line = |(impact, nodes): (&str, Vec<&str>)| {
-        format!("Direct clients of {}: {impact}\n", format_names(&nodes))
+    let total = preview.waves.iter().flatten().count();
+    let line = |(impact, nodes): (&str, Vec<&str>)| match nodes.len() == total {
+        true => format!("Direct clients: {impact}\n"),
+        false => format!("Direct clients of {}: {impact}\n", format_names(&nodes)),
     };
     nodes.into_iter().map(line).collect()
 }

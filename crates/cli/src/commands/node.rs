@@ -109,7 +109,8 @@ pub enum NodeVerb {
     /// Stop managing this host and delete the daemon's state
     ///
     /// Run this on the host itself, after you stop its daemon. The database keeps running. The
-    /// host's identity and previous binaries are deleted, and the configuration is kept.
+    /// host's identity and previous binaries are deleted, and the configuration is kept. If the
+    /// host has several nodes and no config.toml, all of them leave unless you pass --config.
     Leave {
         /// Path to the daemon's configuration file
         #[arg(long, default_value = DEFAULT_CONFIG, value_name = "FILE")]

@@ -53,6 +53,7 @@ pub(crate) async fn run_plan(
         return Ok(refusal.report());
     }
     note!("{description}");
+    findings::PREVIEWED.get_or_init(|| preview.cautions.clone());
     if is_up_to_date(&preview) {
         let is_reused = |by: &&str| {
             preview

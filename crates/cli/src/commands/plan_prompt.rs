@@ -77,7 +77,7 @@ pub(crate) fn describe_release(preview: &Preview) -> Option<String> {
         ),
     };
     Some(format!(
-        "Release: {file} from {url}\n  selected by {}",
+        "Release: {file} from {url}, selected by {}",
         preview.selected_by.as_deref()?
     ))
 }

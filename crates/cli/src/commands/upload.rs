@@ -65,6 +65,10 @@ async fn send(
     if let Err(error @ version::ParseError::TooLong) = version::parse_requested(version) {
         return Err(Failure::usage(error.to_string()));
     }
+    let source = file.clone();
+    let copy = run_blocking(move || copy_pipe(&source)).await;
+    let copy = copy.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
+    let file = copy.as_ref().map_or(file, |it| it.path().to_owned());
     // In a repository directory, select the release's file by its signed digest.
     let signed_digest = signed_digest(session, &file, version).await?;
     let file = if file.is_dir() {
@@ -120,6 +124,19 @@ async fn send(
         binary_sha256: artifact.sha256.to_string(),
         archive_sha256: (artifact.sha256 != digest).then(|| digest.to_string()),
     })
+}
+
+/// Copies a pipe to a temporary file, because a release is read several times. Blocking.
+fn copy_pipe(path: &Path) -> io::Result<Option<tempfile::NamedTempFile>> {
+    if !std::os::unix::fs::FileTypeExt::is_fifo(&path.metadata()?.file_type()) {
+        return Ok(None);
+    }
+    let mut copy = tempfile::NamedTempFile::new()?;
+    io::copy(
+        &mut io::Read::take(File::open(path)?, RELEASE_MAX + 1),
+        &mut copy,
+    )?;
+    Ok(Some(copy))
 }
 
 /// Returns the file digest that the trusted repository lists for this version and platform. The

@@ -8,6 +8,7 @@
 //! records to stdout as JSON lines instead of showing progress.
 
 mod receipt;
+pub(super) mod totals;
 
 use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
@@ -127,7 +128,7 @@ async fn run(
             Ok(Exit::StillRunning)
         }
         outcome = follow(session, id, printer) => {
-            let plan_response = findings::omit_shown(session, outcome?);
+            let plan_response = outcome?;
             let is_table = !json_events && session.globals.output == Format::Table;
             if is_table && findings::awaits_review(&plan_response.plan) {
                 findings::print_pause(&plan_response.plan);

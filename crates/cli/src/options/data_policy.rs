@@ -102,6 +102,10 @@ pub fn notes(plan: &Plan) -> Vec<String> {
     }
     let mut lines = Vec::new();
     for (nodes, notes) in groups {
+        if let ([note], true) = (&notes[..], nodes.len() == plan.nodes.len().max(2)) {
+            lines.extend(wrapped(&format!("Note: {note}"), WIDTH, "  "));
+            continue;
+        }
         lines.push(format!("Data on {}:", format_names(&nodes)));
         for note in notes {
             let item = wrapped(&format!("- {note}"), WIDTH - 2, "  ");

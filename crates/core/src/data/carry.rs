@@ -79,7 +79,7 @@ pub struct Exported {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Carry {
-    /// A plan has included the database, so its later restarts are watched.
+    /// Earlier releases watch the restarts of the database only if this is set.
     pub is_followed: bool,
     /// The process whose exit loses the memory.
     pub holder: Option<Holder>,
@@ -92,6 +92,12 @@ pub struct Carry {
     pub may_have_lost: bool,
     /// The models whose loss has not reached the ledger yet.
     pub lost: BTreeSet<String>,
+    /// The export was made as systemd stopped the holder, and is not imported yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_from_stop: bool,
+    /// The database's version and settings keep its secrets in its files.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_secrets: bool,
 }
 
 /// A process, as it was at the last export or import.
@@ -100,6 +106,9 @@ pub struct Holder {
     pub run: Run,
     written_unix_ms: Option<u64>,
     fence: Option<Fence>,
+    /// The models in which a process without a data directory was last seen to have records.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub volatile: BTreeSet<String>,
 }
 
 impl MemoryState {
@@ -125,11 +134,54 @@ impl Carry {
     /// Makes the running process the holder.
     pub(super) fn follow(&mut self, memory: MemoryState, fence: Option<Fence>) {
         self.is_followed = true;
+        let earlier = self.holder.take();
         self.holder = memory.run.map(|run| Holder {
+            volatile: earlier
+                .filter(|it| it.run.is_same_as(run))
+                .map(|it| it.volatile)
+                .unwrap_or_default(),
             run,
             written_unix_ms: memory.written_since_start_of(run),
             fence,
         });
+    }
+
+    /// An export that is still due is merged into the next.
+    pub const fn export_mode(&self) -> ExportMode {
+        match self.is_import_due {
+            true => ExportMode::Merge,
+            false => ExportMode::Replace,
+        }
+    }
+
+    /// `memory` and `fence` must be from before the export, so that they vouch for no later write.
+    pub fn record_export(
+        &mut self,
+        exported: &Exported,
+        memory: MemoryState,
+        fence: Option<Fence>,
+    ) {
+        self.export = exported.export;
+        self.is_export_partial = !exported.left.is_empty();
+        self.follow(memory, fence);
+    }
+
+    /// Like `note_exit`, outside a planned restart. No operator has then accepted the loss of the
+    /// volatile models. `exportable` are those that an export holds.
+    pub fn note_unplanned_exit(
+        &mut self,
+        memory: MemoryState,
+        fence: Option<&Fence>,
+        exportable: &BTreeSet<String>,
+    ) {
+        let volatile = self.holder.as_ref().map(|it| it.volatile.clone());
+        self.note_exit(memory, fence);
+        let gone = volatile
+            .filter(|_| self.holder.is_none())
+            .into_iter()
+            .flatten();
+        self.lost
+            .extend(gone.filter(|it| self.export.secrets == 0 || !exportable.contains(it)));
     }
 
     /// Whether the holder has written its vault since the last export or import, given when the
@@ -170,6 +222,54 @@ impl Carry {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn memory(start_ms: u64, written_unix_ms: Option<u64>) -> MemoryState {
+        let run = Run {
+            id: (400, start_ms),
+            started_unix_ms: start_ms,
+            boot: None,
+        };
+        MemoryState {
+            run: Some(run),
+            written_unix_ms,
+        }
+    }
+
+    #[test]
+    fn export_at_a_stop_may_be_incomplete_after_any_later_write() {
+        for (written_ms, may_have_lost) in [(10, false), (11, true), (25, true)] {
+            let mut carry = Carry {
+                is_from_stop: true,
+                ..Carry::default()
+            };
+            carry.export.secrets = 1;
+            carry.follow(memory(1, Some(10)), None);
+            carry.note_exit(memory(20, Some(written_ms)), None);
+            assert_eq!(
+                (carry.is_import_due, carry.may_have_lost),
+                (true, may_have_lost)
+            );
+        }
+    }
+
+    #[test]
+    fn unplanned_exit_loses_the_volatile_models_that_were_not_exported() {
+        let set = |names: &str| BTreeSet::from_iter(names.split_whitespace().map(str::to_owned));
+        for (volatile, secrets, start_ms, lost) in [
+            ("", 0, 2, ""),
+            ("keys", 0, 1, ""),
+            ("keys vault", 0, 2, "keys vault"),
+            ("keys vault", 1, 2, "keys"),
+        ] {
+            let mut carry = Carry::default();
+            carry.follow(memory(1, None), None);
+            carry.holder.as_mut().unwrap().volatile = set(volatile);
+            carry.export.secrets = secrets;
+            carry.follow(memory(1, None), None);
+            carry.note_unplanned_exit(memory(start_ms, None), None, &set("vault"));
+            assert_eq!(carry.lost, set(lost));
+        }
+    }
 
     #[test]
     fn same_process_id_after_a_reboot_needs_the_import() {

@@ -36,6 +36,7 @@ pub mod reading;
 pub mod reasons;
 pub mod records;
 pub mod replication;
+pub mod routine;
 pub mod situation;
 pub mod status;
 pub mod task;

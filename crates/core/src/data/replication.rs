@@ -197,6 +197,9 @@ pub enum Note {
         "the restart stalled or took over {CLIENT_WAIT}, so any direct clients were refused for part of it"
     )]
     ClientsRefused,
+    /// No client was refused.
+    #[error("clients were held for at most {seconds} s")]
+    ClientsHeld { seconds: u64 },
     #[error("the database did not respond for {}s, {MAY_MISS}", .for_ms / 1000)]
     Hung { for_ms: u64 },
     #[error("table {table} has {} rows than on {peer}; {RATE_LIMIT}", describe_gap(*.rows))]
@@ -211,7 +214,10 @@ impl Note {
     /// Returns the loss to report for this finding, if any.
     pub fn loss(&self, is_accepted: bool) -> Option<LostData> {
         let (records, cause) = match self {
-            Self::ClientsRefused | Self::Replayed(_) | Self::RowGap { .. } => return None,
+            Self::ClientsRefused
+            | Self::ClientsHeld { .. }
+            | Self::Replayed(_)
+            | Self::RowGap { .. } => return None,
             // A peer sends only statements that it has applied. The listener's acknowledgement ended
             // its retries, and the replay may meet other rows or another binary. Aegis's error is too
             // vague to rule that out.

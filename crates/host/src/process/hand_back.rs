@@ -136,9 +136,13 @@ impl fmt::Display for Step {
             Self::RecreateApplication { command, shared } => write!(
                 f,
                 "PM2 starts this node's private copy. At your next upgrade of {}, run this{} instead of `pm2 restart`. \
-                 Like any restart, it can erase the vault.\n  {command}",
+                 Save the secrets first: any restart or reboot can now erase the vault.\n  {command}",
                 shared.display(),
                 command.conditions()
+            ),
+            // One sentence serves all of a host's nodes.
+            Self::DeleteCopy(own) if own.starts_with("/opt/aegis-updates") => f.write_str(
+                "The node's private copy in /opt/aegis-updates/NODE was kept. Delete it last.",
             ),
             Self::DeleteCopy(own) => write!(
                 f,

@@ -52,6 +52,7 @@ use aegis_updates_core::settings::Edit;
 use aegis_updates_core::shared_binary::Access;
 pub use command::CommandBackend;
 pub use error::Error;
+pub(crate) use external::run as run_manager;
 use futures_util::future::BoxFuture;
 pub use pm2::{Pm2, pm2_shell_command};
 use rustix::io::Errno;

@@ -14,9 +14,8 @@ use crate::adapter::aegis::count::models::{GRAPH, USERS};
 use crate::adapter::aegis::count::{Context, KnownItems, OLD_SECRETS, Server};
 use crate::adapter::aegis::survey::Survey;
 use crate::helper::file_jobs::FileJob;
+use crate::process::ProcessIdentity;
 use crate::process::launch::Launch;
-use crate::process::{ProcessIdentity, proc};
-use crate::system::boot_clock;
 use crate::system::wall_clock::unix_ms;
 
 /// The time between the two counts of a database that clients can reach.
@@ -176,9 +175,7 @@ impl Session<'_> {
 
     /// Returns when the database's process started.
     pub(super) fn started_unix_ms(&self) -> Option<u64> {
-        let start_ms = proc::start_ms(self.running?.pid)?;
-        let age_ms = boot_clock::now_ms().saturating_sub(start_ms);
-        Some(unix_ms().saturating_sub(age_ms))
+        Some(super::carry::run_of(self.running?)?.started_unix_ms)
     }
 
     fn server(&self) -> Server {

@@ -6,11 +6,13 @@
 //! that peers replicated meanwhile, `standby` protects such writes for the rest of the plan, and `peers`
 //! observes the other databases. `preview` and `catalog` serve an operator's requests. `counting`
 //! counts the live database, and `carry` keeps what a restart forgets. `reboot` does so for an
-//! operator's drain. `fence` and `rehearsal` keep the fence from causing an outage.
+//! operator's drain, and `stop_export` for a shutdown. `volatile` tracks what a crash would lose.
+//! `fence` and `rehearsal` keep the fence from causing an outage.
 //!
 //! Work that needs more privileges than the daemon's sandbox grants runs in `crate::helper`, which
 //! `launcher` starts.
 
+mod carried;
 mod carry;
 pub mod catalog;
 mod copy_notes;
@@ -28,7 +30,10 @@ pub(crate) mod settings;
 pub mod sources;
 mod standby;
 mod state;
+pub mod stop_export;
+pub mod stop_unit;
 mod trial_jobs;
+pub(crate) mod volatile;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -39,7 +44,8 @@ use aegis_updates_core::data::copy::CopyId;
 use aegis_updates_core::data::fence::Cause;
 use aegis_updates_core::data::host::DataHost;
 use aegis_updates_core::data::procedure::{self, Prepared, Purpose};
-use aegis_updates_core::data::reasons::Hold;
+use aegis_updates_core::data::reasons::{Finding, Hold};
+use aegis_updates_core::data::routine::CHECKED;
 use aegis_updates_core::data::status::{DataStatus, LostData};
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::fleet::intent::Intent;
@@ -50,7 +56,7 @@ use aegis_updates_core::host_machine::{
 use aegis_updates_core::plans::data_policy::REPLICATED_WRITES;
 use aegis_updates_core::plans::version::is_below;
 use tokio::sync::{Mutex, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 pub use self::carry::remaining_export;
@@ -87,6 +93,8 @@ pub struct Protector {
     pub configured_launch: ConfiguredLaunch,
     /// Whether secrets may be written to this host's disk for a restart.
     pub carries_secrets: bool,
+    /// Set if they may also be written when systemd stops the database.
+    pub stop_unit: Option<stop_unit::StopUnit>,
     /// Whether clients that are shut out wait before they are refused.
     pub clients_wait: bool,
     pub readiness: ReadinessSwitch,
@@ -99,6 +107,9 @@ pub struct Memory {
     /// Held while the state is read and changed.
     lock: Mutex<()>,
     pub(crate) digests: Arc<DigestCache>,
+    watch: Mutex<volatile::Watch>,
+    /// When this daemon shut clients out for the current restart.
+    held_since: watch::Sender<Option<Instant>>,
     standby: Mutex<standby::Cache>,
     sources: watch::Sender<sources::Sources>,
     /// The standby's unreported losses, readable without its lock.
@@ -116,6 +127,8 @@ pub struct Memory {
     /// `None` until the state has been read, and during a planned restart.
     carry: watch::Sender<Option<Carry>>,
     graph_count: watch::Sender<Option<counting::GraphCount>>,
+    /// The export came from a stop, and the cluster's state has not been known since.
+    is_export_from_stop: watch::Sender<bool>,
     import_refusal: watch::Sender<Option<Unknown>>,
     /// `None` until the driver has run.
     is_progressing: watch::Sender<Option<bool>>,
@@ -169,6 +182,9 @@ impl Protector {
                 outcome
             }
             DataEffect::Protect(task) => {
+                if session.state.restart_coverage.is_none() {
+                    self.memory.held_since.send_replace(Some(Instant::now()));
+                }
                 let prepared = procedure::protect(&mut session, task).await;
                 let prepared = prepared.map_err(|hold| session.explain(task, hold))?;
                 DataOutcome {
@@ -185,8 +201,15 @@ impl Protector {
             }
             DataEffect::Compare => {
                 session.adopt_first_administrator().await;
-                let mut outcome =
-                    DataOutcome::from_findings(&procedure::verify(&mut session).await?);
+                let has_started = session.state.records.has_started();
+                let findings = procedure::verify(&mut session).await?;
+                let mut outcome = DataOutcome::from_findings(&findings);
+                let is_skipped = findings
+                    .iter()
+                    .any(|it| matches!(it, Finding::NotCompared(_)));
+                if has_started && !is_skipped && session.state.records.last_reading.is_some() {
+                    outcome.notes.push(CHECKED.to_owned());
+                }
                 let removed = session.take_removed().await;
                 outcome.notes.extend(removed.map(|it| it.to_string()));
                 outcome

@@ -51,7 +51,10 @@ impl Protector {
         if neighbors.len() < self.link.peers().len() && self.replicates(true).await {
             notes.push(RebootNote::ReplicatedWrites);
         }
-        notes.extend((!neighbors.is_empty()).then_some(RebootNote::SharedHost(neighbors)));
+        notes.extend(
+            (!neighbors.is_empty() && self.stop_unit.is_none())
+                .then_some(RebootNote::SharedHost(neighbors)),
+        );
         let mut unprotected = session.find_unprotected().await;
         unprotected.retain(|it| matches!(it, Finding::Forgotten(_)));
         let reboot_notes = notes.iter().map(ToString::to_string);

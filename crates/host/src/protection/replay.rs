@@ -83,12 +83,23 @@ impl Session<'_> {
     pub(super) async fn replay(&mut self) -> Result<DataOutcome, Unknown> {
         procedure::confirm_reported(self).await?;
         let protector = self.protector;
-        let mut gaps = Vec::new();
+        let (mut gaps, mut held) = (Vec::new(), None);
+        let are_waiting = protector.clients_wait
+            && protector.control().fence().is_some()
+            && !self.state.has_stepped_aside;
         if let Some(Coverage { listener, row_gaps }) = &self.state.restart_coverage {
             protector.control().release()?;
             protector
                 .await_listener(listener, REPLAY_TIMEOUT, Control::is_finished)
                 .await?;
+            let since = protector
+                .memory
+                .held_since
+                .send_replace(None)
+                .filter(|_| are_waiting);
+            held = since.map(|it| Note::ClientsHeld {
+                seconds: it.elapsed().as_secs() + 1,
+            });
             if !listener.peers.is_empty() {
                 gaps = protector.row_gaps(row_gaps).await.since(row_gaps);
             }
@@ -101,7 +112,8 @@ impl Session<'_> {
             protector
                 .control()
                 .take_refusal()
-                .then_some(Note::ClientsRefused),
+                .then_some(Note::ClientsRefused)
+                .or(held),
         );
         if self.state.restart_coverage.take().is_some() {
             record.collect_report().await?;

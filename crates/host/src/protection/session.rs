@@ -77,7 +77,7 @@ impl<'a> Session<'a> {
         lock: MutexGuard<'a, ()>,
     ) -> Result<Self, Unknown> {
         let state = State::load(&protector.helper).await?;
-        let session = Self {
+        let mut session = Self {
             protector,
             stored: state.clone(),
             state,
@@ -88,6 +88,13 @@ impl<'a> Session<'a> {
             _lock: lock,
         };
         session.publish();
+        if let Err(why) = Box::pin(session.adopt_stop_export()).await {
+            protector
+                .memory
+                .import_refusal
+                .send_replace(Some(why.clone()));
+            return Err(why);
+        }
         Ok(session)
     }
 
@@ -108,7 +115,8 @@ impl<'a> Session<'a> {
         memory.settings.send_replace(self.stored.settings.clone());
         // `carry` tracks the export of what the database holds only in memory. The background task
         // that imports it after a crash must not see it during a restart, where `verify` imports it.
-        let carry = records.restart.is_none().then(|| records.carry.clone());
+        let carry =
+            (records.restart.is_none() && !records.is_uncountable).then(|| records.carry.clone());
         memory.carry.send_replace(carry);
         let next_expiry = records.next_expiry_unix_ms.unwrap_or(u64::MAX);
         memory.next_expiry.send_replace(next_expiry);

@@ -21,6 +21,8 @@ use crate::process::{ProcessIdentity, proc};
 use crate::storage::{files, json_file};
 use crate::system::boot_clock;
 
+/// Identifies `preview_warning`, which concerns only updates.
+pub const WARNING_START: &str = "an upgrade also replaces";
 /// A daemon whose report is older does not count as responding.
 const REPORT_AGE_MAX_MS: u64 = 15_000;
 
@@ -103,8 +105,7 @@ pub fn preview_warning(shared: &Path, neighbors: &[Neighbor]) -> Option<String> 
         .collect();
     (!names.is_empty()).then(|| {
         format!(
-            "a roll of a new release also replaces {}. These databases still start from it, so a crash or a manual restart would then \
-             upgrade them without data checks: {}. Do not restart them by hand until a plan has updated them",
+            "{WARNING_START} {}, so a crash or a manual restart can then update these without data checks: {}",
             shared.display(),
             names.join(", ")
         )

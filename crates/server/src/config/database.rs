@@ -84,6 +84,8 @@ pub struct Database {
     pub credentials_file: Option<PathBuf>,
     /// Whether Aegis's secrets and shield settings are carried across a restart. Defaults to true.
     pub carry_secrets: Option<bool>,
+    /// Whether they are also exported when systemd stops the database. Defaults to false.
+    pub export_at_shutdown: Option<bool>,
     /// Whether new requests to Aegis wait during a planned restart. Defaults to true.
     pub clients_wait: Option<bool>,
     /// The certificate to trust if the database serves HTTPS: either its own or its CA's.
@@ -150,6 +152,10 @@ pub enum RejoinEvidence {
 }
 
 impl Database {
+    pub(crate) fn exports_at_shutdown(&self) -> bool {
+        self.export_at_shutdown == Some(true) && self.carry_secrets != Some(false)
+    }
+
     /// `config` is the path of this configuration.
     pub(crate) fn ecosystem(&self, config: &std::path::Path) -> Option<EcosystemFile> {
         Some(EcosystemFile::new(

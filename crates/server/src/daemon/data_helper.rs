@@ -70,6 +70,7 @@ pub fn protector(
         data_dir: database.data(),
         configured_launch: Arc::new(configured_launch),
         carries_secrets: database.carry_secrets.unwrap_or(true),
+        stop_unit: super::shutdown_export::unit(config, config_path),
         clients_wait: database.clients_wait.unwrap_or(true),
         readiness,
         memory: Default::default(),

@@ -1,10 +1,8 @@
 //! The warnings of `doctor` about how the database replicates and is restarted.
 
-use aegis_updates_core::plans::version::is_below;
 use aegis_updates_host::adapter::Adapter;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::pm2::{App, BootRisk, boot_risk, pm2_shell_command};
-use aegis_updates_host::process::proc;
 use aegis_updates_host::process::systemd::drop_in_command;
 
 use super::host;
@@ -26,33 +24,6 @@ pub(super) async fn warnings(config: &Config, pid: Option<u32>) -> Vec<String> {
         ));
     }
     warnings
-}
-
-/// Warns if Aegis would start without its secrets after a restart outside a plan.
-pub(super) async fn vault_warning(config: &Config, pid: Option<u32>) -> Option<String> {
-    let adapter = host::adapter(config)
-        .ok()
-        .filter(|it| it.as_aegis().is_ok())?;
-    let has_passphrase = proc::environment(pid?)?.contains_key("AEGIS_VAULT_PASSPHRASE");
-    let has_key = config
-        .database
-        .data()
-        .is_some_and(|it| it.join("vault/vault.key").exists());
-    let (cause, effect) = match adapter.health().await.version {
-        Some(version) if is_below(&version, "0.3.1") => (
-            "Aegis before 0.3.1 does not keep its vault's key, even with a passphrase",
-            "empties",
-        ),
-        _ if has_passphrase => return None,
-        _ => (
-            "the database has no AEGIS_VAULT_PASSPHRASE",
-            if has_key { "seals" } else { "empties" },
-        ),
-    };
-    Some(format!(
-        "{cause}, so a crash, a reboot or a restart by `needrestart` {effect} the vault. Restart with \
-         `aegis-updates restart`, drain the node before a reboot, and exclude its service from `needrestart`"
-    ))
 }
 
 /// Warns if the database runs under PM2, which may not start it after a reboot. A plan repairs the

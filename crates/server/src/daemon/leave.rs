@@ -3,11 +3,12 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::{fmt, fs, io};
+use std::{fs, io};
 
 use aegis_updates_host::installation::marker;
 use aegis_updates_host::process::hand_back::{self, Step};
 use aegis_updates_host::process::relocation::Relocation;
+use aegis_updates_host::protection::stop_unit;
 use aegis_updates_host::storage::files;
 use aegis_updates_host::storage::files::io_context;
 use aegis_updates_host::{binary, copies};
@@ -22,7 +23,6 @@ use crate::config::database::{Database, Manager};
 #[non_exhaustive]
 pub struct Departure {
     data_dir: PathBuf,
-    binary: PathBuf,
     steps: Vec<Step>,
     copies: Result<Vec<PathBuf>, files::Error>,
 }
@@ -42,6 +42,7 @@ pub async fn leave(config: &Config, path: &Path) -> anyhow::Result<Departure> {
     )
     .await;
     let steps = steps.map_err(anyhow::Error::msg)?;
+    stop_unit::remove(config.node.name.as_str()).await?;
     // Delete the staged release and the unused release directories.
     binary::discard(&install).await?;
     // The empty set and 0 mean that no directory is protected and no spare ones are kept.
@@ -64,7 +65,6 @@ pub async fn leave(config: &Config, path: &Path) -> anyhow::Result<Departure> {
     let data = config.database.data();
     Ok(Departure {
         data_dir: dirs.data_dir,
-        binary: binary_path.into(),
         steps,
         copies: data.as_deref().map_or(Ok(Vec::new()), copies::store_paths),
     })
@@ -82,32 +82,45 @@ fn service(database: &Database) -> Option<Relocation> {
     }
 }
 
-impl fmt::Display for Departure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (data_dir, binary) = (self.data_dir.display(), self.binary.display());
-        write!(
-            f,
-            "Removed {data_dir} and the ownership marker next to {binary}. The database was not stopped."
-        )?;
-        if let Err(error) = &self.copies {
-            let cause = &error.source;
-            write!(
-                f,
-                "\nAny data copies were kept, but could not be listed ({error}: {cause})."
-            )?;
-        }
-        for path in self.copies.iter().flatten().map(|path| path.display()) {
-            write!(
-                f,
-                "\nKept the data copies in {path}. They can hold records that the database no longer has."
-            )?;
-        }
-        if !self.steps.is_empty() {
-            write!(f, "\n\nTo manage the database by hand again:")?;
-        }
-        let mut steps = (1..).zip(&self.steps);
-        steps.try_for_each(|(number, step)| write!(f, "\n{number}. {step}"))
+/// Reports the departures of one host. Steps that differ only in their commands are listed once.
+pub fn describe(departures: &[Departure]) -> String {
+    let removed = Vec::from_iter(departures.iter().map(|it| it.data_dir.to_string_lossy()));
+    let mut text = format!(
+        "Removed {} and the ownership marker. The database was not stopped.",
+        removed.join(", ")
+    );
+    for error in departures.iter().filter_map(|it| it.copies.as_ref().err()) {
+        text += &format!(
+            "\nAny data copies were kept, but could not be listed ({error}: {}).",
+            error.source
+        );
     }
+    let copies = departures.iter().flat_map(|it| it.copies.iter().flatten());
+    let copies = Vec::from_iter(copies.map(|it| it.to_string_lossy())).join(", ");
+    if !copies.is_empty() {
+        text += &format!(
+            "\nKept the data copies in {copies}. They can hold records that the database no longer has."
+        );
+    }
+    let mut steps = Vec::from_iter(departures.iter().flat_map(|it| &it.steps));
+    steps.sort_by_key(|step| match step {
+        Step::Unlock(_) | Step::CheckShared { .. } => 0,
+        Step::DeleteCopy(_) => 2,
+        _ => 1,
+    });
+    let steps = Vec::from_iter(steps.iter().map(ToString::to_string));
+    if !steps.is_empty() {
+        text += "\n\nTo manage the database by hand again:";
+    }
+    for (number, group) in
+        (1..).zip(steps.chunk_by(|one, next| one.lines().next() == next.lines().next()))
+    {
+        text += &format!("\n{number}. {}", group[0]);
+        for command in group[1..].iter().flat_map(|it| it.lines().skip(1)) {
+            text += &format!("\n{command}");
+        }
+    }
+    text
 }
 
 #[cfg(test)]
@@ -119,11 +132,10 @@ mod tests {
         let not_a_directory = tempfile::NamedTempFile::new().unwrap();
         let departure = Departure {
             data_dir: PathBuf::new(),
-            binary: PathBuf::new(),
             steps: Vec::new(),
             copies: copies::store_paths(not_a_directory.path()),
         };
-        let text = departure.to_string();
+        let text = describe(&[departure]);
         assert!(text.contains("not be listed (failed to list /"), "{text}");
     }
 }

@@ -37,6 +37,7 @@ mod reload;
 mod rotation_guard;
 mod sd_notify;
 pub mod serve;
+pub mod shutdown_export;
 mod stored_format;
 mod supervisor_commands;
 pub mod systemd_unit;

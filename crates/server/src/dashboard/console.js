@@ -4,6 +4,7 @@ import {
   $, Refused, addView, ask, canOperate, capital, causeOf, complain, element, few, fill, isUnreachable, line, logExcerpt, person,
   read, told as formatDuration, track, tracks, withCode, zoneOf,
 } from "./page.js";
+import { isRoutine, summaryEntries } from "./summary.js";
 
 /**
  * @typedef {{node: string, status: string, detail: ?string, data_notes: string[],
@@ -91,7 +92,7 @@ function groupNodes({ nodes }, textsOf) {
 
 /** @param {Plan} plan */
 function dataFindings(plan) {
-  const findings = groupNodes(plan, (node) => node.data_notes);
+  const findings = groupNodes(plan, (node) => node.data_notes.filter((note) => plan.data_policy?.rehearse_only || !isRoutine(note)));
   return [...new Set(findings.map(([, nodes]) => nodes))].flatMap((group) => {
     const rows = findings.filter(([, nodes]) => nodes === group).map(([note]) => element("li", {}, ...withCode(note)));
     return [element("h3", {}, `Data on ${group}`), element("ul", { className: "findings" }, ...rows)];
@@ -280,6 +281,7 @@ async function planView(id, summary) {
       ["Created", `${formatTime(plan.created_at)} by ${person(plan.creator)}`],
       ["Approved by", plan.approved_by.join(", ")],
       ["Duration", plan.took_ms == null ? null : formatDuration(plan.took_ms)],
+      ...summaryEntries(plan, few, formatDuration),
       ...(plan.kind === "update" ? strategyEntries(plan.strategy, plan.nodes.length || Infinity) : []),
       ...rollbackEntries(plan, summary.newest_update),
       ["Accepted loss", [...new Set([plan.data_policy, plan.rollback_data_policy].flatMap((policy) => policy?.accept_loss ?? []))].join(", ")],

@@ -14,7 +14,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; c
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// The path, content type and contents of each file.
-const FILES: [(&str, &str, &str); 7] = [
+const FILES: [(&str, &str, &str); 8] = [
     ("/", "text/html; charset=utf-8", include_str!("page.html")),
     (
         "/page.css",
@@ -40,6 +40,11 @@ const FILES: [(&str, &str, &str); 7] = [
         "/upload.js",
         "text/javascript; charset=utf-8",
         include_str!("upload.js"),
+    ),
+    (
+        "/summary.js",
+        "text/javascript; charset=utf-8",
+        include_str!("summary.js"),
     ),
     (
         "/sha256.js",

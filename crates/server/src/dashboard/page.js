@@ -361,8 +361,14 @@ function showActs(summary) {
   if (helps.some((help) => help.includes(`plan resume ${live} `))) {
     acts.push(button("Resume", live, "Resume this plan?", "The plan continues from where it was paused.", goOn));
   }
+  const losses = summary.waits.filter((wait) => wait.code === "data_lost");
+  acts.push(...losses.map(({ subject: node }) => button(`Acknowledge the loss on ${node}`, node, `Acknowledge the loss on ${node}?`,
+    "This clears the alert and recovers nothing. Enter the lost data again first.",
+    (reason) => ask("POST", `/nodes/${node}/acknowledge-loss`, { reason }))));
+  // A rollback recovers no lost data, so it is offered beside a loss only if another problem calls for it.
+  const isBeside = !live && losses.length > 0 && !helps.some((help) => help.includes(" rollback "));
   const isBack = summary.verdict === "going_back";
-  if (update && !isBack && !update.past_no_return && (live === update.plan || (!live && update.back.length > 0))) {
+  if (update && !isBack && !isBeside && !update.past_no_return && (live === update.plan || (!live && update.back.length > 0))) {
     const lost = update.gives_up_writes_on.length
       ? ` Data written to ${few(update.gives_up_writes_on)} since the update will be lost.` : "";
     const nodes = update.back.length ? few(update.back) : "all updated nodes";

@@ -192,7 +192,6 @@ impl Daemon {
             );
             return Err(fail(Exit::Unavailable, message));
         }
-        note!("Started {name}.");
         Ok(true)
     }
 }

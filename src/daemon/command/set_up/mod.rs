@@ -35,6 +35,7 @@ pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> 
         configs,
         left_out,
         warnings,
+        exports_at_shutdown,
         ..
     } = adopt::adopt(options).map_err(|message| fail(Exit::Refused, message))?;
     refuse_overwrite(&configs)?;
@@ -45,8 +46,21 @@ pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> 
         return Err(fail(Exit::Refused, text::NO_UNITS));
     }
     let nodes: Vec<_> = configs.iter().map(|config| &config.node).collect();
-    note!("{}", text::plan(&nodes, &left_out));
-    for line in configs.iter().flat_map(|config| &config.install_note) {
+    // An added node is described alone.
+    let has_new = configs.iter().any(|it| !it.is_adopted);
+    let described = || configs.iter().filter(|it| !has_new || !it.is_adopted);
+    let new_nodes = Vec::from_iter(described().map(|it| &it.node));
+    let is_addition = new_nodes.len() < nodes.len();
+    note!(
+        "{}",
+        text::plan(
+            &new_nodes,
+            &left_out,
+            is_addition,
+            exports_at_shutdown && has_new
+        )
+    );
+    for line in BTreeSet::from_iter(described().flat_map(|config| &config.install_note)) {
         note!("{line}");
     }
     for warning in &warnings {
@@ -61,7 +75,6 @@ pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> 
     for generated in &configs {
         if !generated.is_adopted {
             generated.write().map_err(fail_storage)?;
-            note!("Wrote {}.", generated.path.display());
         }
         changed |= login::set_up(generated, Mode::after_confirmation(globals)).await;
         daemons.push(prepare(generated).await?);
@@ -79,7 +92,9 @@ pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> 
         "\n{}\n",
         status::screen(&summary, false).join("\n").trim_end()
     ));
-    if let Some(daemon) = daemons.iter().min_by_key(|it| it.config.listen.api.port()) {
+    if let Some(daemon) = daemons.iter().min_by_key(|it| it.config.listen.api.port())
+        && !is_addition
+    {
         note!("The web page is at {}", web_page(&daemon.config));
     }
     if matches!(
@@ -88,7 +103,9 @@ pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> 
     ) {
         return Err(fail(Exit::NeedsOperator, text::NOT_READY));
     }
-    note!("{}", text::next_steps(&nodes, summary.nodes.len()));
+    if !is_addition || new_nodes.iter().any(|it| it.data_dir.is_none()) {
+        note!("{}", text::next_steps(&nodes, summary.nodes.len()));
+    }
     let paths: Vec<_> = configs.iter().map(|config| &config.path).collect();
     let result = json!({ "changed": changed, "configs": paths, "cluster": summary.cluster });
     output::print_for_programs(globals.output, &result);

@@ -10,9 +10,12 @@ pub const NOT_READY: &str =
     "the cluster is set up, but its status is not OK. Run `aegis-updates explain` for the cause";
 
 /// Lists the nodes and the steps.
-pub fn plan(nodes: &[&DetectedNode], left_out: &[u16]) -> String {
+pub fn plan(nodes: &[&DetectedNode], left_out: &[u16], is_addition: bool, exports: bool) -> String {
     let width = nodes.iter().map(|node| node.name.len()).fold(0, usize::max);
-    let mut text = "Found on this host:\n".to_owned();
+    let mut text = format!(
+        "{} on this host:\n",
+        if is_addition { "New" } else { "Found" }
+    );
     for node in nodes {
         let manager = match &node.manager {
             DetectedManager::Systemd { unit } => format!("systemd ({unit})"),
@@ -41,8 +44,15 @@ pub fn plan(nodes: &[&DetectedNode], left_out: &[u16]) -> String {
     if nodes.iter().any(|node| node.moves_to.is_some()) {
         text += "- copy the shared binary to /opt/aegis-updates/NODE; a node moves to its copy in its next roll or restart\n";
     }
-    text + "- start a daemon for each node, now and at every boot\n\
-        - form a cluster that accepts only uploaded releases, and arm its nodes\n"
+    if exports {
+        text +=
+            "- keep the secrets across a reboot, in a plain-text file that only root can read\n";
+    }
+    text += "- start a daemon for each node (aegis-updates@NODE, if there are several), now and at every boot\n";
+    text + match is_addition {
+        true => "- add the new nodes to this host's cluster, and arm them\n",
+        false => "- form a cluster that accepts only uploaded releases, and arm its nodes\n",
+    }
 }
 
 /// Returns the command for the first roll.

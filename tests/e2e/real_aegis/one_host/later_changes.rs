@@ -63,7 +63,7 @@ fn host_setups_set_up_includes_only_the_chosen_nodes() {
         chown root /srv/test; set_up --port 9095 2>&1 | grep 'cannot write'
         ss -Hltnp | grep aegis-updates | exits_with 1 grep -v 127.0.0.1:
         aegis-updates doctor > report || { cat report; false; }
-        [ $(grep -c '^warn vault.*needrestart' report) = 3 ]
+        grep -x 'ok   vault: a reboot keeps the secrets' report
         systemctl stop n9090; exits_with 78 aegis-updates doctor > /dev/null"#,
     );
 }

@@ -31,7 +31,7 @@ async fn good_roll_leaves_equal_rows() {
     with_roll("sleep 2", "2s", async |lab, orders| {
         let watch = run_on_host(lab, 1, "aegis-updates watch p-1");
         let rolled = orders.write_during(&[balancer()], watch).await;
-        assert_output(&rolled, 0, &["stored and replayed"]);
+        assert_output(&rolled, 0, &[super::REPLAYED]);
         orders.assert_on_every_node("after the roll").await;
         assert_serving_without_loss(lab, NEW).await;
     })

@@ -123,6 +123,7 @@ pub async fn secrets_and_shield_are_carried(node: &mut Node) {
         .aegis()
         .import_secrets(&secrets, || false)
         .await
+        .map(drop)
         .unwrap_err();
     assert_eq!(refusal.to_string(), "the vault is sealed");
 }

@@ -75,7 +75,7 @@ async fn first_administrator_is_added_in_one_restart() {
         .unwrap();
         fs::rename(next, config).unwrap();
         for flags in ["--allow-drift", "--skip-rehearsal"] {
-            assert_output(&aegis.node.restart(flags).await, 0, &["carried 3 secrets"]);
+            assert_output(&aegis.node.restart(flags).await, 0, &[" 3 secrets kept"]);
         }
         aegis.log_in(PASSWORD).await;
         aegis.assert_holds(Model::Vault, 0..3).await;

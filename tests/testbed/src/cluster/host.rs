@@ -226,6 +226,7 @@ impl Host {
             pm2_home: None,
             ecosystem_file: None,
             ecosystem_env: None,
+            export_at_shutdown: None,
             commands: None,
             node_id: None,
             install_path: self.install_path(),

@@ -10,7 +10,8 @@ use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::plans::spec::{Binary, Kind};
 use aegis_updates_core::released_text::{explain_code, has_cause, without_shared_cause};
 
-use crate::commands::{drain, status};
+use super::totals;
+use crate::commands::{drain, findings, status};
 
 /// Renders the final report of a plan: its outcome, how long nodes were out of rotation, and how to
 /// roll it back.
@@ -50,20 +51,17 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     };
     let mut repeats = status::Repeats::default();
     let mut lines = status::wrapped(&repeats.shorten(&outcome_text), status::WIDTH, "    ");
+    // Until the plan has ended, the figures omit a node that is still out of rotation.
+    if plan.ended_at.is_some() {
+        lines.extend(totals::rows(plan));
+    }
     // A drain's findings describe a reboot, and are stale once the drain has ended.
     if plan.kind != Kind::Drain {
-        lines.extend(crate::options::data_policy::notes(plan));
+        lines.extend(totals::notable(plan, |node, note| {
+            findings::was_shown(id, node, note)
+        }));
     }
     let cost = &plan.cost;
-    // Report the time out of rotation only after the plan has ended. Until then, the figures omit a
-    // node that is still out of rotation.
-    if cost.max_out_of_rotation > 0 && plan.ended_at.is_some() {
-        let max_nodes = cost.max_out_of_rotation;
-        let longest = format_duration(cost.longest_out_of_rotation_ms);
-        lines.push(format!(
-            "Out of rotation: at most {max_nodes} at a time, for up to {longest}."
-        ));
-    }
     let can_be_undone = plan.kind == Kind::Update && plan.point_of_no_return.is_none();
     if plan.status == PlanStatus::Completed && can_be_undone && cost.max_out_of_rotation > 0 {
         let flags = crate::options::data_policy::rollback_flags(plan);

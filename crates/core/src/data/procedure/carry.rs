@@ -23,7 +23,13 @@ impl<H: DataHost> Step<'_, H> {
         }
         let memory = self.host.memory().await?;
         let fence = self.host.fence();
-        self.records.carry.note_exit(memory, fence.as_ref());
+        let Records { carry, restart, .. } = &mut self.records;
+        match restart {
+            Some(_) => carry.note_exit(memory, fence.as_ref()),
+            None => {
+                carry.note_unplanned_exit(memory, fence.as_ref(), &self.host.layout().in_memory)
+            }
+        }
         Ok(Some(memory))
     }
 
@@ -60,10 +66,10 @@ impl<H: DataHost> Step<'_, H> {
             Live::Uncounted { .. } if is_hung => return Ok((None, facts)),
             Live::Counted(_) | Live::Uncounted { .. } => {}
         }
-        let mode = match carry.is_import_due {
-            _ if is_rehearsal => ExportMode::Probe,
-            true => ExportMode::Merge,
-            false => ExportMode::Replace,
+        let mode = if is_rehearsal {
+            ExportMode::Probe
+        } else {
+            carry.export_mode()
         };
         let finding = match self.host.export(mode).await {
             Ok(mut exported) => {
@@ -72,9 +78,7 @@ impl<H: DataHost> Step<'_, H> {
                     exported.left.extend(hidden_by_seal(&facts));
                 }
                 if mode != ExportMode::Probe {
-                    carry.export = exported.export;
-                    carry.is_export_partial = !exported.left.is_empty();
-                    carry.follow(memory, fence);
+                    carry.record_export(&exported, memory, fence);
                 }
                 facts.left_by_export = Some(exported.left);
                 match mode {
@@ -124,9 +128,10 @@ impl<H: DataHost> Step<'_, H> {
             self.records.carry.is_export_partial = memory.is_in_use() && fence.is_none();
             memory.written_unix_ms = self.host.memory().await.unwrap_or(memory).written_unix_ms;
             self.records.carry.follow(memory, fence);
-        } else if self.records.carry.holder.is_none() {
+        } else if self.records.carry.holder.is_none() || self.records.carry.export.is_empty() {
             self.records.carry.follow(memory, fence);
         }
+        self.records.carry.is_from_stop = false;
         Ok(())
     }
 
@@ -141,7 +146,9 @@ impl<H: DataHost> Step<'_, H> {
             // A client may have written them since `memory` was read.
             Some(true) if !memory.is_in_use() && !self.host.memory().await?.is_in_use() => true,
             Some(false) => false,
-            Some(true) | None => survivors.is_some_and(|models| !models.is_empty()),
+            Some(true) | None => survivors.map_or(self.records.carry.keeps_secrets, |models| {
+                !models.is_empty()
+            }),
         };
         self.records.carry.may_have_lost = false;
         if is_kept {

@@ -5,7 +5,7 @@
 
 use super::step::Step;
 use crate::base::text::format_names;
-use crate::data::carry::{Export, ExportMode};
+use crate::data::carry::Export;
 use crate::data::facts::Storage;
 use crate::data::host::{DataHost, Process};
 use crate::data::reading::Loss;
@@ -37,7 +37,7 @@ pub enum RebootNote {
     ReplicatedWrites,
     /// The other nodes on the same machine.
     #[error(
-        "a reboot also stops {} on the same host, whose secrets are not exported. Only one node can be drained at a time, so save those secrets yourself first",
+        "a reboot also stops {} on the same host, whose secrets are not exported. `aegis-updates doctor` prints the step that exports them at every shutdown",
         format_names(.0)
     )]
     SharedHost(Vec<String>),
@@ -56,15 +56,9 @@ pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNot
     let (carry, storage) = (&mut step.records.carry, step.host.layout().storage);
     let mut notes =
         Vec::from_iter((storage == Storage::Memory).then_some(RebootNote::NoDataDirectory));
-    let mode = match carry.is_import_due {
-        true => ExportMode::Merge,
-        false => ExportMode::Replace,
-    };
-    match step.host.export(mode).await {
+    match step.host.export(carry.export_mode()).await {
         Ok(exported) => {
-            carry.export = exported.export;
-            carry.is_export_partial = !exported.left.is_empty();
-            carry.follow(memory, None);
+            carry.record_export(&exported, memory, None);
             notes.extend((!carry.export.is_empty()).then_some(RebootNote::Exported(carry.export)));
             notes.extend(exported.left.into_iter().map(RebootNote::Unexportable));
             if let Some(why) = exported.settings_refusal {

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use aegis_updates_core::data::reading::Items;
 use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_core::plans::version::is_below;
 use futures_util::future::try_join_all;
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,7 @@ use serde_json::{Value, json};
 
 use super::Aegis;
 use super::count::{bad_response, encode_path_segment};
+use crate::process::launch::Launch;
 
 pub(crate) const VAULT_MODEL: &str = "vault";
 pub(crate) const TRANSIT_KEYS: &str = "transit keys";
@@ -83,6 +85,23 @@ impl Aegis {
         }
     }
 
+    /// Whether the next process finds the secrets in the files, even if it must be unsealed first.
+    pub async fn keeps_secrets(&self, launch: &Launch, data_dir: Option<&Path>) -> bool {
+        let has_key = |it: &Path| {
+            launch.environment.contains_key("AEGIS_VAULT_PASSPHRASE")
+                || it.join("vault/vault.key").exists()
+        };
+        data_dir.is_some_and(has_key)
+            && self
+                .call(Method::GET, "/health", None)
+                .await
+                .is_ok_and(|it| {
+                    it["version"]
+                        .as_str()
+                        .is_some_and(|it| !is_below(it, "0.3.1"))
+                })
+    }
+
     /// Reads up to `limit` secrets.
     pub async fn read_secrets(&self, limit: usize) -> Result<Secrets, Unknown> {
         // The import will have to log in.
@@ -113,31 +132,39 @@ impl Aegis {
     }
 
     /// Writes the secrets that the server lacks, and reads them back. Unless it `is_fenced`, a client may
-    /// add any of them meanwhile.
+    /// add any of them meanwhile. Returns those for which the server already has another value.
     pub async fn import_secrets(
         &self,
         secrets: &Secrets,
         is_fenced: impl Fn() -> bool,
-    ) -> Result<(), Unknown> {
+    ) -> Result<Secrets, Unknown> {
         let status = self.vault_status().await?;
         if status.sealed {
             return Err(Unknown::sealed());
         }
         let (mut has_only_ours, mut written) = (status.secret_count == 0, Vec::new());
+        let mut replaced = Secrets::default();
         // Simultaneous writes would share the vault's temporary file.
         for (name, value) in &secrets.0 {
             has_only_ours &= is_fenced();
-            if has_only_ours || self.read_secret(name).await?.is_none() {
+            let current = if has_only_ours {
+                None
+            } else {
+                self.read_secret(name).await?
+            };
+            if current.is_none() {
                 self.call_secret(Method::PUT, name, Some(&json!({ "value": value })))
                     .await?;
                 written.push(name.clone());
+            } else if current.as_ref() != Some(value) {
+                replaced.0.insert(name.clone(), value.clone());
             }
         }
         match self.read_each(&written).await?.contains(&None) {
             true => Err(bad_response(
                 "the vault does not keep an imported secret".to_owned(),
             )),
-            false => Ok(()),
+            false => Ok(replaced),
         }
     }
 

@@ -134,6 +134,8 @@ pub struct ServiceStatus {
     pub(in crate::process) program: Option<PathBuf>,
     /// The program and the command line in `ExecStart=`, whatever is mounted there.
     pub(in crate::process) unit_command: Option<(PathBuf, String)>,
+    /// Changes when a restart is requested, but not after a crash.
+    pub(in crate::process) request_mark: Option<u64>,
     /// Whether the manager restarts the database automatically after a SIGTERM.
     pub auto_restart: bool,
     /// How long the manager waits before such a restart.
@@ -168,6 +170,7 @@ impl ServiceStatus {
             pid: None,
             program: None,
             unit_command: None,
+            request_mark: None,
             state,
             auto_restart: true,
             restart_delay: Duration::ZERO,

@@ -68,6 +68,8 @@ pub struct ExternalManager {
 struct Cache {
     identity: Option<ProcessIdentity>,
     status: Option<(Instant, ServiceStatus)>,
+    /// The last two processes, each with the `request_mark` at which it was first seen.
+    starts: [Option<(u32, u64)>; 2],
     /// See `ProcessManager::set_edit`.
     edit: Edit,
 }

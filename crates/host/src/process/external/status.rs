@@ -71,7 +71,13 @@ impl ExternalManager {
                 changed.join(" and ")
             ));
         }
-        self.cache().status = Some((Instant::now(), status.clone()));
+        let mut cache = self.cache();
+        if let Some(start) = status.pid.zip(status.request_mark)
+            && cache.starts[1].is_none_or(|(pid, _)| pid != start.0)
+        {
+            cache.starts = [cache.starts[1], Some(start)];
+        }
+        cache.status = Some((Instant::now(), status.clone()));
         Ok(status)
     }
 
@@ -135,6 +141,8 @@ impl ExternalManager {
         // A manager that cannot be queried cannot restart the database either. Reporting this as
         // drift fails the update before the node is drained.
         let query_error = problem.clone().filter(|_| status.is_none());
+        let is_requested =
+            matches!(self.cache().starts, [Some((_, before)), Some((_, now))] if before != now);
         ManagerStatus {
             other_program: self.other_program(status.as_ref()).await,
             name: self.backend.name(),
@@ -143,7 +151,9 @@ impl ExternalManager {
                 .is_some_and(|status| status.state == ServiceState::Stopped),
             is_start_locked: false,
             started_on_request: self.backend.counts_restarts()
-                && status.as_ref().is_some_and(|it| it.restart_count == 0),
+                && status
+                    .as_ref()
+                    .is_some_and(|it| it.restart_count == 0 || is_requested),
             restarts: status.as_ref().map_or(0, |status| status.restart_count),
             drift: status.and_then(|status| status.drift).or(query_error),
             pending_changes: None,

@@ -89,6 +89,9 @@ struct Pm2Env {
     /// The current delay under `exp_backoff_restart_delay`.
     #[serde(default)]
     prev_restart_delay: Value,
+    /// `pm2 restart` resets this.
+    #[serde(default)]
+    created_at: Value,
     exit_code: Option<i64>,
     /// The number of restarts, despite its name.
     #[serde(default)]
@@ -256,6 +259,7 @@ impl ProcessEntry {
             restart_delay,
             prev_restart_delay,
             exit_code,
+            created_at,
             restart_time,
         } = self.pm2_env;
         let pid = self.pid.filter(|pid| *pid != 0);
@@ -296,6 +300,7 @@ impl ProcessEntry {
             state,
             program: pm_exec_path,
             unit_command: None,
+            request_mark: as_number(&created_at),
             auto_restart: autorestart,
             restart_delay: Duration::from_millis(
                 as_number(&restart_delay)
@@ -439,6 +444,7 @@ mod tests {
             "\"status\":\"online\",\"watch\":false,\"kill_timeout\":1600,\"restart_time\":4",
         );
         let expected = ServiceStatus {
+            request_mark: None,
             unit_command: None,
             pid: Some(7),
             program: None,

@@ -33,6 +33,8 @@ pub struct Recreation {
     binary: Option<PathBuf>,
     /// The stored variables that the file takes from the shell.
     inherited: Vec<String>,
+    /// PM2 lets the database save its data at a stop.
+    stops_safely: bool,
 }
 
 impl Recreation {
@@ -68,6 +70,12 @@ impl Recreation {
                 .filter(is_inherited)
                 .cloned()
                 .collect(),
+            stops_safely: stored
+                .settings
+                .variables
+                .get("kill_timeout")
+                .and_then(|it| it.parse().ok())
+                >= Some(super::MIN_KILL_TIMEOUT_MS),
             app: stored.app.clone(),
             directory: directory.map(Path::to_owned),
             env: env.map(str::to_owned),
@@ -94,6 +102,7 @@ impl Recreation {
                 env: None,
                 script: None,
                 inherited: Vec::new(),
+                stops_safely: false,
                 binary: None,
             };
         };
@@ -148,10 +157,14 @@ impl fmt::Display for Recreation {
                 r#" ${APP_ENV:+--env "$APP_ENV"}"#.to_owned()
             }
         };
-        // The restart raises the timeout, so that `delete` lets the database save its data.
+        if !self.stops_safely {
+            check += &format!(
+                " && pm2 restart {name} --kill-timeout {}",
+                super::MIN_KILL_TIMEOUT_MS
+            );
+        }
         let steps = format!(
-            "test -r \"$0\"{check} && pm2 restart {name} --kill-timeout 300000 && pm2 delete {name} && \
-             pm2 start \"$0\" --only {name}{env} && pm2 save"
+            r#"test -r "$0"{check} && pm2 delete {name} && pm2 start "$0" --only {name}{env} && pm2 save"#
         );
         write!(
             f,

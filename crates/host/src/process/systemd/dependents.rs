@@ -29,7 +29,8 @@ impl Systemd {
         while let Some(properties) = queue.pop() {
             let names = DEPENDENTS.map(|name| properties.get(name)).join(" ");
             for unit in names.split_whitespace() {
-                if visited.insert(unit.to_owned()) {
+                if !unit.starts_with(super::SECRETS_UNIT_PREFIX) && visited.insert(unit.to_owned())
+                {
                     let properties = self.show(unit, &wanted).await?;
                     if matches!(properties.get("ActiveState"), "active" | "reloading") {
                         active.insert(unit.to_owned());

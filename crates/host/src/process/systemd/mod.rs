@@ -34,6 +34,8 @@ use super::{Declared, Error, ServiceChange, proc};
 use crate::installation::install::Install;
 use crate::storage::files;
 
+/// The daemon creates these units again after every stop. See `stop_unit`.
+pub(crate) const SECRETS_UNIT_PREFIX: &str = "aegis-updates-secrets-";
 /// The shortest safe `TimeoutStopSec`. The database may need this long to save its data.
 const MIN_STOP_TIMEOUT: Duration = Duration::from_secs(300);
 const PROPERTIES: &str = "LoadState,ActiveState,SubState,Job,MainPID,NRestarts,Restart,RestartUSec,KillMode,TimeoutStopUSec,\
@@ -124,7 +126,7 @@ impl Systemd {
     }
 }
 
-fn systemctl() -> Command {
+pub(crate) fn systemctl() -> Command {
     let mut command = Command::new("systemctl");
     command.env("LC_ALL", "C").arg("--no-pager");
     command
@@ -196,6 +198,7 @@ fn service_status(unit: &str, properties: &Properties, processes: UnitProcesses)
     let changes = || processes.direct.as_ref()?.drift(unit, properties);
     ServiceStatus {
         pid: processes.database,
+        request_mark: None,
         program: properties.program(),
         unit_command: properties
             .program()

@@ -13,7 +13,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::MemberService;
-use super::host_checks::CHECK_TIMEOUT;
+use super::host_checks::{CHECK_TIMEOUT, group_cautions};
 use crate::control::peers::{client, wire};
 
 /// Limits the counts that previews cause, because even a read-only user can request one.
@@ -92,14 +92,10 @@ impl MemberService {
                         .cautions(is_restart, spec.strategy.allow_drift),
                 );
             }
-            Some(Vec::from_iter(
-                cautions.iter().map(|it| format!("on {}: {it}", node.node)),
-            ))
+            Some((node.node.as_str(), cautions))
         });
-        let warnings = join_all(requests).await;
+        let cautions = group_cautions(join_all(requests).await.into_iter().flatten());
         deduct_skipped_waits(preview, spec, state.head.version);
-        preview
-            .cautions
-            .extend(warnings.into_iter().flatten().flatten());
+        preview.cautions.extend(cautions);
     }
 }

@@ -15,6 +15,7 @@ use aegis_updates_core::base::version::Cluster;
 use aegis_updates_core::plans::spec::{Kind, Release, Spec};
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_host::protection::sources::is_local;
+use aegis_updates_host::shared_binary::WARNING_START;
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -25,6 +26,24 @@ use crate::control::peers::wire::{self, HostCheck, HostCheckRequest};
 
 /// Kept short, because an operator is waiting for the preview.
 pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Lists each caution once, with the nodes that have it.
+pub(super) fn group_cautions<'a>(
+    nodes: impl IntoIterator<Item = (&'a str, Vec<String>)>,
+) -> Vec<String> {
+    let mut groups: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for (name, cautions) in nodes {
+        for caution in cautions {
+            groups.entry(caution).or_default().push(name);
+        }
+    }
+    let line = |(caution, nodes): (String, Vec<&str>)| match caution.starts_with(WARNING_START) {
+        // It names the databases itself.
+        true => caution,
+        false => format!("on {}: {caution}", format_names(&nodes)),
+    };
+    groups.into_iter().map(line).collect()
+}
 
 impl MemberService {
     /// Checks the release on the local host. Returns an empty result on timeout.
@@ -88,16 +107,11 @@ impl MemberService {
             };
             (node.name.as_str(), cautions)
         });
-        let mut nodes_by_caution: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-        for (name, cautions) in join_all(requests).await {
-            for caution in cautions {
-                nodes_by_caution.entry(caution).or_default().push(name);
-            }
+        let mut cautions = join_all(requests).await;
+        for (_, cautions) in &mut cautions {
+            cautions.retain(|it| spec.kind() == Kind::Update || !it.starts_with(WARNING_START));
         }
-        let line = |(caution, nodes): (String, Vec<&str>)| {
-            format!("on {}: {caution}", format_names(&nodes))
-        };
-        nodes_by_caution.into_iter().map(line).collect()
+        group_cautions(cautions)
     }
 
     /// Checks the release on every host. Hosts that do not respond are omitted.

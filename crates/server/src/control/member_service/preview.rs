@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use aegis_updates_api::preview::predict;
 use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
-use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::fleet::view::{ClusterView, Host, Liveness};
 use aegis_updates_core::state_machine::state::State;
 use tokio::time::sleep;
 
 use super::MemberService;
+use super::host_checks::group_cautions;
 use crate::control::peers::wire::{LeaderResponse, PreviewRequest, PreviewResponse};
 
 /// How often to check whether every host has sent a health sample.
@@ -46,18 +46,11 @@ impl MemberService {
         let stored_bytes = checks.values().find_map(|check| check.stored_bytes);
         // Without sharing, one host's copy is of no use to the others.
         let stored_bytes = stored_bytes.filter(|_| self.policy_allows_sharing());
-        // Report each problem once, with all the nodes that have it.
-        let mut problems: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        for (name, check) in &checks {
-            for problem in &check.problems {
-                problems.entry(problem).or_default().push(name.as_str());
-            }
-        }
-        preview.cautions.extend(
-            problems
+        preview.cautions.extend(group_cautions(
+            checks
                 .iter()
-                .map(|(problem, nodes)| format!("on {}: {problem}", format_names(nodes))),
-        );
+                .map(|(name, it)| (name.as_str(), it.problems.clone())),
+        ));
         // Add each host's result to its node in the preview.
         for node in preview.waves.iter_mut().flatten() {
             if let Some(check) = checks.remove(&node.node) {

@@ -78,6 +78,8 @@ pub struct Adoption {
     pub left_out: Vec<u16>,
     /// The warnings about one-way peers. Empty without `--set-up`, where a peer can be remote.
     pub warnings: Vec<String>,
+    /// The new configurations turn `database.export_at_shutdown` on.
+    pub exports_at_shutdown: bool,
 }
 
 /// The addresses of a new daemon.
@@ -129,6 +131,11 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<Adoption> {
         }
     }
     let warnings = one_way_peers::warnings(&replicas);
+    // A host that is already set up keeps its operator's choice.
+    let exports_at_shutdown = options.set_up
+        && installed
+            .iter()
+            .all(|(_, it)| it.database.exports_at_shutdown());
     let configs = databases.iter().zip(names).map(|(database, (name, path))| {
         let existing = load::load(&path, []).ok().filter(|config| {
             describes(config, database)
@@ -166,13 +173,21 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<Adoption> {
             is_exposed,
             is_advertised,
         };
-        generate(database, detected, path, existing.is_some(), &network)
+        generate(
+            database,
+            detected,
+            path,
+            existing.is_some(),
+            &network,
+            exports_at_shutdown,
+        )
     });
     let configs = configs.collect::<anyhow::Result<_>>()?;
     Ok(Adoption {
         configs,
         left_out,
         warnings,
+        exports_at_shutdown,
     })
 }
 
@@ -232,6 +247,7 @@ fn generate(
     path: PathBuf,
     is_adopted: bool,
     network: &Network,
+    exports_at_shutdown: bool,
 ) -> anyhow::Result<GeneratedConfig> {
     let mut summary = database.describe();
     let node_id = CommandLine::of(&database.launch).node_id;
@@ -305,6 +321,9 @@ fn generate(
     }
     if let Some(certificate) = tls_certificate {
         set_string(&mut database_table, "ca_file", certificate.display());
+    }
+    if exports_at_shutdown {
+        database_table.insert("export_at_shutdown".to_owned(), Value::Boolean(true));
     }
     let install_note =
         configure_install(&mut database_table, database, detected.moves_to.as_deref());

@@ -187,6 +187,7 @@ pub async fn run_checks(config: &Config, path: &Path, start_command: &str) -> Ve
             is_warning: false,
         });
     }
+    findings.extend(super::shutdown_export::check(config, path, pid).await);
     findings
 }
 
@@ -251,7 +252,6 @@ pub async fn warnings(config: &Config, path: &Path) -> Vec<(&'static str, String
     };
     let expiring = super::certificates::describe(config, path, WaitKind::Offer);
     let setup = super::database_setup::warnings(config, pid).await;
-    let vault = super::database_setup::vault_warning(config, pid).await;
     let boot = pid.and_then(super::database_setup::boot_warning);
     let obstacle = match config.database.adapter {
         Adapter::Aegis => {
@@ -263,7 +263,6 @@ pub async fn warnings(config: &Config, path: &Path) -> Vec<(&'static str, String
     let firewall = obstacle.map(|it| format!("plans will be refused, because {it}"));
     let warnings = [
         ("firewall", firewall.as_deref()),
-        ("vault", vault.as_deref()),
         ("start at boot", boot.as_deref()),
         ("certificate renewal", expiring.as_deref()),
         ("database user", same_user),

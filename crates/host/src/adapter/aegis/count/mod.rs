@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 
 use aegis_updates_core::data::carry::SETTINGS;
 use aegis_updates_core::data::reading::{Count, Items, Reading};
+use aegis_updates_core::data::routine::LOGINS;
 use aegis_updates_core::data::unknown::Unknown;
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
@@ -197,6 +198,10 @@ impl Aegis {
             Ok(shield) => !is_carried && !shield.is_default(),
             Err(why) => *why != Unknown::NotCountable && !why.is_interruption(),
         };
+        let has_users = self
+            .anonymous_status("/api/v1/vault/status")
+            .await
+            .is_ok_and(|it| it.as_u16() == 401);
         let kinds = [
             ("streams", has("/api/v1/streaming/channels", "/0").await),
             (
@@ -206,9 +211,31 @@ impl Aegis {
             ("the vault's audit log", has_secrets),
             (OLD_SECRETS, has_secrets),
             (SETTINGS, loses_shield),
+            (LOGINS, has_users),
         ];
         let found = kinds.into_iter().filter(|(_, is_found)| *is_found);
         found.map(|(kind, _)| kind.to_owned()).collect()
+    }
+
+    /// Returns the numbers of keys, documents, rows, secrets and transit keys, from three requests.
+    pub(crate) async fn totals(&self) -> Option<[u64; 5]> {
+        let stats = self
+            .call(Method::GET, "/api/v1/admin/database?local=true", None)
+            .await
+            .ok()?;
+        let rows = self.count_model(&SQL).await.ok()?.values().sum();
+        let vault = self.vault_status().await.ok()?;
+        let (keys, documents) = (
+            stats["total_keys"].as_u64()?,
+            stats["total_documents"].as_u64()?,
+        );
+        Some([
+            keys,
+            documents,
+            rows,
+            vault.secret_count,
+            vault.transit_key_count,
+        ])
     }
 
     pub(crate) async fn count_documents(&self) -> Result<Items, Unknown> {

@@ -1,0 +1,247 @@
+//! The file that carries Aegis's secrets and shield settings across a restart. Only the daemon's user
+//! can read it, and no message of this tool gets its content.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use aegis_updates_core::data::carry::{Carry, Export, ExportMode, Exported};
+use aegis_updates_core::data::reading::{Amount, Loss};
+use aegis_updates_core::data::unknown::Unknown;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::launcher::Helper;
+use crate::adapter::aegis::Aegis;
+use crate::adapter::aegis::shield::Shield;
+use crate::adapter::aegis::vault::{Secrets, TRANSIT_KEYS, VAULT_MODEL};
+use crate::storage::files::{self, run_blocking};
+use crate::storage::json_file;
+
+const FILE: &str = "carried.json";
+const REPLACED_FILE: &str = "replaced-secrets.json";
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Carried {
+    pub secrets: Secrets,
+    pub shield: Shield,
+    /// The values that a merge has replaced before they were imported.
+    #[serde(default)]
+    pub replaced: Secrets,
+}
+
+/// The earlier values of the secrets that an application has set before their import. Only an
+/// operator reads this file, so it cannot revive a secret.
+#[derive(Default, Serialize, Deserialize)]
+struct Replaced {
+    secrets: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// Returns `path`, and the path of a write of it that a crash has interrupted.
+pub(super) fn with_unfinished(path: PathBuf) -> [PathBuf; 2] {
+    let unfinished = files::sibling_path(&path, ".", ".writing");
+    [path, unfinished]
+}
+
+pub(super) fn paths(helper: &Helper) -> [PathBuf; 2] {
+    with_unfinished(helper.directory.join(FILE))
+}
+
+pub(super) async fn remove(paths: [PathBuf; 2]) -> Result<(), Unknown> {
+    if paths.iter().all(|it| matches!(it.try_exists(), Ok(false))) {
+        return Ok(());
+    }
+    Ok(run_blocking(move || paths.iter().try_for_each(|it| files::remove_durably(it))).await?)
+}
+
+/// A damaged file counts as missing, which the import reports as a loss.
+pub(super) async fn read<T: DeserializeOwned + Send + 'static>(
+    path: &Path,
+) -> Result<Option<T>, Unknown> {
+    let path = path.to_owned();
+    match run_blocking(move || json_file::read(&path)).await {
+        Ok(content) => Ok(content),
+        Err(error) if error.source.raw_os_error().is_some() => Err(error.into()),
+        // The parser's message could quote a secret.
+        Err(error) => {
+            tracing::error!(path = %error.path.display(), "the export is damaged");
+            Ok(None)
+        }
+    }
+}
+
+impl Carried {
+    pub async fn read(helper: &Helper) -> Result<Self, Unknown> {
+        Ok(read(&helper.directory.join(FILE))
+            .await?
+            .unwrap_or_default())
+    }
+
+    /// Deletes the file if there is nothing to carry.
+    pub async fn write(self, helper: &Helper) -> Result<(), Unknown> {
+        if self.summary().is_empty() {
+            return remove(paths(helper)).await;
+        }
+        let path = helper.directory.join(FILE);
+        Ok(run_blocking(move || json_file::write(&path, &self)).await?)
+    }
+
+    fn summary(&self) -> Export {
+        Export {
+            secrets: self.secrets.0.len() as u64,
+            has_settings: !self.shield.is_default(),
+        }
+    }
+
+    /// Returns the export that follows this one, given the result of `read_vault`.
+    pub async fn renew(
+        mut self,
+        aegis: &Aegis,
+        (secrets, left): (Secrets, Vec<Loss>),
+        mode: ExportMode,
+        carry: &Carry,
+    ) -> Result<(Self, Exported), Unknown> {
+        let (shield, settings_refusal) = match aegis.read_shield().await {
+            Ok(shield) => (Some(shield), None),
+            Err(why) => (None, shield_refusal(why, carry.export.has_settings)?),
+        };
+        match shield {
+            // A release that breaks the shield's routes must not cost its rollback the settings.
+            None if carry.export.has_settings => {}
+            shield => {
+                let earlier = std::mem::replace(&mut self.shield, shield.unwrap_or_default());
+                if mode == ExportMode::Merge {
+                    self.shield.add_missing(earlier);
+                }
+            }
+        }
+        // If the vault refuses to be read, an earlier export is all that is left of it.
+        let is_unread = left
+            .iter()
+            .any(|it| matches!(it.amount, Amount::NotServed { .. }));
+        if mode != ExportMode::Merge && !(is_unread && carry.export.secrets > 0) {
+            (self.secrets, self.replaced) = Default::default();
+        }
+        for (name, value) in secrets.0 {
+            if let Some(earlier) = self
+                .secrets
+                .0
+                .insert(name.clone(), value.clone())
+                .filter(|it| *it != value)
+            {
+                self.replaced.0.entry(name).or_insert(earlier);
+            }
+        }
+        let export = self.summary();
+        Ok((
+            self,
+            Exported {
+                export,
+                left,
+                settings_refusal,
+            },
+        ))
+    }
+}
+
+/// Completes an `ExportMode::Probe`, which has read at most one secret. The count only feeds a finding.
+pub(super) async fn probe(aegis: &Aegis, (secrets, left): (Secrets, Vec<Loss>)) -> Exported {
+    let mut export = Export::default();
+    if !secrets.0.is_empty() {
+        export.secrets = aegis.vault_status().await.map_or(0, |it| it.secret_count);
+    }
+    export.has_settings = aegis.read_shield().await.is_ok_and(|it| !it.is_default());
+    Exported {
+        export,
+        left,
+        ..Exported::default()
+    }
+}
+
+pub(super) async fn keep_replaced(helper: &Helper, values: [&Secrets; 2]) -> Result<(), Unknown> {
+    if values.iter().all(|it| it.0.is_empty()) {
+        return Ok(());
+    }
+    let path = helper.directory.join(REPLACED_FILE);
+    let mut replaced: Replaced = read(&path).await?.unwrap_or_default();
+    for (name, value) in values.iter().flat_map(|it| it.0.clone()) {
+        replaced.secrets.entry(name).or_default().insert(value);
+    }
+    Ok(run_blocking(move || json_file::write(&path, &replaced)).await?)
+}
+
+pub(super) fn replaced_problem(helper: &Helper) -> Option<String> {
+    let path = Some(helper.directory.join(REPLACED_FILE)).filter(|it| it.exists())?;
+    Some(format!(
+        "after a restart, an application gave some secrets new values before the old ones were imported. The old \
+         values are in {}. Write back those that you need, and delete that file",
+        path.display()
+    ))
+}
+
+/// Returns the reason to report for a shield that could not be read, or `None` if the server has no
+/// shield. Fails if the export should be retried.
+fn shield_refusal(why: Unknown, had_settings: bool) -> Result<Option<Unknown>, Unknown> {
+    match why {
+        Unknown::NotCountable => {
+            Ok(had_settings.then(|| Unknown::unavailable("the database has no shield routes")))
+        }
+        why if why.is_interruption() => Err(why),
+        why => Ok(Some(why)),
+    }
+}
+
+/// Returns the secrets, and what the vault holds apart from them.
+pub(super) async fn read_vault(
+    aegis: &Aegis,
+    mode: ExportMode,
+) -> Result<(Secrets, Vec<Loss>), Unknown> {
+    let status = aegis.vault_status().await?;
+    let total = status.secret_count + status.transit_key_count;
+    let secrets = match mode {
+        _ if status.secret_count == 0 => Ok(Secrets::default()),
+        _ if status.sealed => Err(Unknown::sealed()),
+        ExportMode::Probe => aegis.read_secrets(1).await,
+        ExportMode::Replace | ExportMode::Merge => {
+            tracing::info!("exporting what a restart forgets");
+            aegis.read_secrets(usize::MAX).await
+        }
+    };
+    let lost = |amount| vec![Loss::new(VAULT_MODEL, amount)];
+    match secrets {
+        Ok(secrets) if status.transit_key_count == 0 => Ok((secrets, Vec::new())),
+        Ok(secrets) => {
+            let keys = Amount::Records {
+                missing: status.transit_key_count,
+                total,
+                items: vec![TRANSIT_KEYS.to_owned()],
+                is_unsaved: false,
+            };
+            Ok((secrets, lost(keys)))
+        }
+        Err(why) if why.is_interruption() => Err(why),
+        Err(why) => Ok((Secrets::default(), lost(Amount::NotServed { total, why }))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refused_shield_is_reported_and_interrupted_export_is_retried() {
+        let detail = "status 500".to_owned();
+        for why in [Unknown::LoginRefused, Unknown::BadResponse { detail }] {
+            assert_eq!(shield_refusal(why.clone(), false), Ok(Some(why)));
+        }
+        let why = Unknown::failed("connection reset");
+        assert_eq!(shield_refusal(why.clone(), false), Err(why));
+    }
+
+    #[test]
+    fn missing_shield_is_reported_only_if_it_had_settings() {
+        for had_settings in [false, true] {
+            let refusal = shield_refusal(Unknown::NotCountable, had_settings).unwrap();
+            assert_eq!(refusal.is_some(), had_settings);
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Exports the secrets as systemd stops the database outside a plan. `stop_unit` triggers it.
+//!
+//! It needs neither the daemon nor a quorum, so it leaves the daemon's state alone. It writes the
+//! export and the `Carry` that describes it to one file, which the daemon adopts once that process
+//! has exited.
+
+use std::fs::File;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use aegis_updates_core::data::carry::{Carry, MemoryState};
+use aegis_updates_core::data::unknown::Unknown;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::carried::{self, Carried, read_vault};
+use super::carry::{run_of, running_holder, vault_written_in};
+use super::catalog::Catalog;
+use super::launcher::Helper;
+use super::session::Session;
+use super::state::State;
+use super::stop_unit::Owners;
+use super::volatile;
+use crate::helper::file_jobs::Location;
+use crate::installation::install::Install;
+use crate::process::launch::Launch;
+use crate::process::{ProcessIdentity, proc};
+use crate::storage::files::{io_context, run_blocking};
+use crate::storage::json_file;
+
+const FILE: &str = "stopped.json";
+const LOCK_FILE: &str = "stopped.lock";
+/// How long the count of a database without a data directory may take.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a process may outlive the stop of its unit before its export counts as outdated.
+const EXIT_WAIT: Duration = Duration::from_secs(15);
+
+#[derive(Serialize, Deserialize)]
+struct Stopped {
+    carry: Carry,
+    carried: Carried,
+}
+
+pub(super) fn path(helper: &Helper) -> PathBuf {
+    helper.directory.join(FILE)
+}
+
+/// Keeps the export and its adoption apart.
+async fn lock(helper: &Helper) -> Result<File, Unknown> {
+    let path = helper.directory.join(LOCK_FILE);
+    let locked = run_blocking(move || {
+        let file = File::create(&path).and_then(|file| file.lock().map(|()| file));
+        file.map_err(io_context("lock", &path))
+    });
+    Ok(locked.await?)
+}
+
+/// Whether a plan is restarting the database. It has then made its own export.
+pub async fn is_planned(helper: &Helper) -> bool {
+    State::load(helper)
+        .await
+        .is_ok_and(|it| it.records.restart.is_some())
+}
+
+/// Does nothing unless the database runs, and systemd is about to stop it. After a failure, the
+/// daemon reports the loss as it does after a crash. Blocks briefly.
+pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), Unknown> {
+    let Catalog {
+        adapter,
+        data_dir,
+        helper,
+    } = catalog;
+    let process = proc::find_database(install, port).and_then(ProcessIdentity::from_pid);
+    let Some((process, launch)) = process.and_then(|it| Some((it, Launch::from_pid(it.pid)?)))
+    else {
+        return Ok(());
+    };
+    if Owners::of(process.pid)
+        .jobs()
+        .await
+        .is_ok_and(|it| !it.stop)
+    {
+        return Ok(());
+    }
+    let (aegis, _lock) = (adapter.as_aegis()?, lock(helper).await?);
+    let Stopped { mut carry, carried } = match carried::read(&path(helper)).await? {
+        Some(earlier) => earlier,
+        None => {
+            let mut carry = State::load(helper).await?.records.carry;
+            // The daemon reports these itself.
+            carry.lost.clear();
+            Stopped {
+                carry,
+                carried: Carried::read(helper).await?,
+            }
+        }
+    };
+    let directory = Location::find(adapter, data_dir.as_ref(), Some(&launch), &helper.directory)
+        .map(|it| it.path);
+    let memory = MemoryState {
+        run: run_of(process),
+        // Without this time, the daemon reports that the export may be incomplete.
+        written_unix_ms: directory
+            .as_deref()
+            .and_then(|it| vault_written_in(it).ok()?),
+    };
+    carry.note_unplanned_exit(memory, None, &adapter.models_in_memory());
+    let mode = carry.export_mode();
+    let vault = match aegis.keeps_secrets(&launch, directory.as_deref()).await {
+        true => Default::default(),
+        false => read_vault(aegis, mode).await?,
+    };
+    let (carried, exported) = carried.renew(aegis, vault, mode, &carry).await?;
+    carry.record_export(&exported, memory, None);
+    carry.is_from_stop = true;
+    if let Some(holder) = carry.holder.as_mut().filter(|_| directory.is_none())
+        && let Ok(Some(models)) = timeout(COUNT_TIMEOUT, volatile::models(adapter, &launch)).await
+    {
+        holder.volatile = models;
+    }
+    if !process.is_running() {
+        return Err(Unknown::failed("the database exited during the export"));
+    }
+    Ok(json_file::write(
+        &path(helper),
+        &Stopped { carry, carried },
+    )?)
+}
+
+pub(super) async fn discard(helper: &Helper) -> Result<(), Unknown> {
+    carried::remove(carried::with_unfinished(path(helper))).await
+}
+
+/// Whether the exported process has yet to exit. If its stop was cancelled or has spared it, this
+/// deletes the export, which could otherwise revive a secret much later.
+pub(super) async fn is_stop_pending(helper: &Helper) -> Result<bool, Unknown> {
+    let Ok(written) = path(helper).metadata().and_then(|it| it.modified()) else {
+        return Ok(false);
+    };
+    let _lock = lock(helper).await?;
+    let stopped = carried::read::<Stopped>(&path(helper)).await?;
+    let Some(process) = stopped.as_ref().and_then(|it| running_holder(&it.carry)) else {
+        return Ok(false);
+    };
+    let is_spared = !written.elapsed().is_ok_and(|it| it < EXIT_WAIT)
+        && Owners::of(process.pid)
+            .jobs()
+            .await
+            .is_ok_and(|it| !it.stop)
+        && process.is_running();
+    if is_spared {
+        discard(helper).await?;
+    }
+    Ok(!is_spared)
+}
+
+impl Session<'_> {
+    /// Makes the export of a process that has exited the daemon's own. Safe to repeat.
+    pub(super) async fn adopt_stop_export(&mut self) -> Result<(), Unknown> {
+        let helper = &self.protector.helper;
+        if !carried::with_unfinished(path(helper))
+            .iter()
+            .any(|it| it.exists())
+        {
+            return Ok(());
+        }
+        let _lock = lock(helper).await?;
+        if let Some(Stopped { mut carry, carried }) = carried::read(&path(helper)).await? {
+            if running_holder(&carry).is_some() {
+                return Ok(());
+            }
+            carried.write(helper).await?;
+            carry.lost.append(&mut self.state.records.carry.lost);
+            self.state.records.carry = carry;
+            self.persist().await?;
+        }
+        discard(helper).await
+    }
+}

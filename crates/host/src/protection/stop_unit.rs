@@ -1,0 +1,201 @@
+//! The transient unit whose `ExecStop=` runs `stop_export` before systemd stops the database.
+//!
+//! The daemon creates it for the unit in which the process really runs. That is often a login session
+//! until the first reboot, even if PM2 has a startup unit. The database's units never refer to this
+//! one, so it can neither delay nor fail their start.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use aegis_updates_core::base::digest::Digest;
+use tokio::process::Command;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use super::Protector;
+use crate::process::systemd::{SECRETS_UNIT_PREFIX, systemctl};
+use crate::process::{Error, ProcessIdentity, proc, run_manager};
+
+/// How long the export may take. systemd kills it a little later.
+pub const TIME_LIMIT: Duration = Duration::from_secs(20);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+pub struct StopUnit {
+    node: String,
+    /// The `systemd-run` command line.
+    prefix: Vec<OsString>,
+    export: Vec<OsString>,
+    failed_at: Mutex<Option<Instant>>,
+}
+
+/// The units whose stop can end a process.
+pub(super) struct Owners(Vec<String>);
+
+/// What systemd has queued for those units.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Jobs {
+    pub any: bool,
+    pub stop: bool,
+}
+
+impl Owners {
+    pub fn of(pid: u32) -> Self {
+        let group = proc::control_group(pid).unwrap_or_default();
+        // Any unit inside the outermost one belongs to a user's own systemd.
+        let unit = group
+            .split('/')
+            .find(|it| it.ends_with(".service") || it.ends_with(".scope"));
+        let unit = unit.filter(|it| *it != "init.scope").map(str::to_owned);
+        // This unit runs `pm2 kill`, even if it has not started that PM2.
+        let user = proc::environment(pid)
+            .filter(|it| it.contains_key("pm_id"))
+            .and_then(|mut it| it.remove("username"));
+        let user = user.filter(|it| {
+            it.chars()
+                .all(|it| it.is_ascii_alphanumeric() || "-_.".contains(it))
+        });
+        Self(
+            unit.into_iter()
+                .chain(user.map(|it| format!("pm2-{it}.service")))
+                .collect(),
+        )
+    }
+
+    pub async fn jobs(&self) -> Result<Jobs, Error> {
+        let mut command = systemctl();
+        command.args(["list-jobs", "--no-legend", "--full"]);
+        Ok(self.parse_jobs(&run_manager("systemd", command).await?))
+    }
+
+    fn parse_jobs(&self, list: &str) -> Jobs {
+        let mut jobs = Jobs::default();
+        for line in list.lines() {
+            if let [_, unit, kind, ..] = Vec::from_iter(line.split_whitespace())[..]
+                && (unit == "shutdown.target" || self.0.iter().any(|it| it == unit))
+            {
+                jobs.any = true;
+                jobs.stop |=
+                    unit == "shutdown.target" || kind == "stop" || kind.ends_with("restart");
+            }
+        }
+        jobs
+    }
+}
+
+fn name(node: &str) -> String {
+    format!("{SECRETS_UNIT_PREFIX}{node}.service")
+}
+
+fn unit_file(node: &str) -> PathBuf {
+    PathBuf::from("/run/systemd/transient").join(name(node))
+}
+
+pub fn exists(node: &str) -> bool {
+    unit_file(node).exists()
+}
+
+/// This exports nothing, because the database is not stopping.
+pub async fn remove(node: &str) -> Result<(), Error> {
+    if !exists(node) {
+        return Ok(());
+    }
+    let mut command = systemctl();
+    command.args(["stop", &name(node)]);
+    run_manager("systemd", command).await.map(drop)
+}
+
+impl StopUnit {
+    /// `export` is the command line that runs `stop_export`.
+    pub fn new(node: String, prefix: Vec<OsString>, export: Vec<OsString>) -> Self {
+        Self {
+            node,
+            prefix,
+            export,
+            failed_at: Mutex::default(),
+        }
+    }
+
+    /// Returns false if the database's unit is still starting or stopping.
+    async fn arm(&self, owners: &Owners) -> Result<bool, Error> {
+        let units = owners.0.join(" ");
+        let settings =
+            Digest::of(format!("{:?}", (&units, &self.prefix, &self.export)).as_bytes()).short();
+        let description = format!(
+            "Export of the secrets of {} before its database stops ({settings})",
+            self.node
+        );
+        if std::fs::read_to_string(unit_file(&self.node)).is_ok_and(|it| it.contains(&description))
+        {
+            return Ok(true);
+        }
+        if owners.jobs().await?.any {
+            return Ok(false);
+        }
+        remove(&self.node).await?;
+        let export = Vec::from_iter(self.export.iter().map(|word| format!("{word:?}"))).join(" ");
+        let properties = [
+            format!("Description={description}"),
+            format!("After=network.target {units}"),
+            format!("PartOf={units}"),
+            format!("ExecStop=-{export}"),
+            format!("TimeoutStopSec={}", TIME_LIMIT.as_secs() + 3),
+            "KillSignal=SIGKILL".to_owned(),
+            "StartLimitIntervalSec=0".to_owned(),
+        ];
+        let mut words = self.prefix.iter();
+        let mut command = Command::new(words.next().cloned().unwrap_or_default());
+        command
+            .args(words)
+            .args(properties.map(|it| format!("--property={it}")));
+        command.args([
+            "--service-type=oneshot",
+            "--remain-after-exit",
+            "--unit",
+            &name(&self.node),
+            "true",
+        ]);
+        run_manager("systemd", command).await.map(|_| true)
+    }
+}
+
+impl Protector {
+    /// Creates the unit if it is wanted and missing. Returns false if that has to wait. `doctor`
+    /// reports a failure.
+    pub(super) async fn arm_stop_unit(&self, process: Option<ProcessIdentity>) -> bool {
+        let Some((unit, process)) = self.stop_unit.as_ref().zip(process) else {
+            return true;
+        };
+        let mut failed_at = unit.failed_at.lock().await;
+        if failed_at.is_some_and(|it| it.elapsed() < RETRY_DELAY) {
+            return true;
+        }
+        let owners = Owners::of(process.pid);
+        process.is_running()
+            && unit.arm(&owners).await.unwrap_or_else(|why| {
+                tracing::warn!(%why, "a shutdown will not export the secrets");
+                *failed_at = Some(Instant::now());
+                false
+            })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_shutdown_or_a_stop_of_an_owner_counts() {
+        for (list, any, stop) in [
+            ("7 other.service stop running", false, false),
+            ("7 db.service start running", true, false),
+            ("7 db.service restart waiting", true, true),
+            ("7 shutdown.target start waiting", true, true),
+        ] {
+            assert_eq!(
+                Owners(vec!["db.service".to_owned()]).parse_jobs(list),
+                Jobs { any, stop }
+            );
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Connects `database.export_at_shutdown` to the host's `stop_unit` and `stop_export`, and tells
+//! `doctor` whether a reboot keeps the secrets.
+
+use std::path::Path;
+
+use aegis_updates_host::process::launch::Launch;
+use aegis_updates_host::process::systemd::shell_quote;
+use aegis_updates_host::protection::catalog::Catalog;
+use aegis_updates_host::protection::stop_export;
+use aegis_updates_host::protection::stop_unit::{self, StopUnit, TIME_LIMIT};
+use anyhow::Context as _;
+use tokio::time::timeout;
+
+use super::doctor::{Finding, is_daemon_running};
+use super::systemd_unit::DaemonUnit;
+use super::{data_helper, host, supervisor_commands};
+use crate::config::Config;
+use crate::config::load::load;
+
+/// The name of the check in `doctor`.
+pub const CHECK: &str = "vault";
+
+pub(super) fn unit(config: &Config, path: &Path) -> Option<StopUnit> {
+    let prefix =
+        supervisor_commands::transient_unit().filter(|_| config.database.exports_at_shutdown())?;
+    let (program, path) = (
+        std::env::current_exe().ok()?,
+        std::path::absolute(path).ok()?,
+    );
+    let export = vec![
+        program.into(),
+        "export-secrets".into(),
+        "--config".into(),
+        path.into(),
+    ];
+    Some(StopUnit::new(config.node.name.to_string(), prefix, export))
+}
+
+/// Runs `aegis-updates export-secrets`.
+pub async fn run(path: &Path) -> anyhow::Result<()> {
+    // The parser's message quotes the file, which can hold secrets.
+    let config = load(path, std::env::vars())
+        .ok()
+        .context("the configuration is invalid")?;
+    let (helper, database) = (data_helper::helper(&config, path), &config.database);
+    if !database.exports_at_shutdown() || stop_export::is_planned(&helper).await {
+        return Ok(());
+    }
+    let catalog = Catalog {
+        adapter: host::adapter(&config)?,
+        data_dir: database.data(),
+        helper,
+    };
+    let (install, port) = (database.install(), host::port(&config).unwrap_or_default());
+    let exported = timeout(
+        TIME_LIMIT,
+        Box::pin(stop_export::run(&catalog, &install, port)),
+    )
+    .await;
+    Ok(exported.context("the database did not respond in time")??)
+}
+
+/// Returns `None` for a database that is not Aegis, is not running, or has no daemon yet to cover it.
+pub(super) async fn check(config: &Config, path: &Path, pid: Option<u32>) -> Option<Finding> {
+    let (adapter, launch, database) = (
+        host::adapter(config).ok()?,
+        Launch::from_pid(pid?)?,
+        &config.database,
+    );
+    let empties = |remedy: &str| {
+        Some(format!(
+            "a reboot or `systemctl restart` empties the vault. {remedy}"
+        ))
+    };
+    let problem = if adapter
+        .as_aegis()
+        .ok()?
+        .keeps_secrets(&launch, database.data().as_deref())
+        .await
+    {
+        let is_sealed = !launch.environment.contains_key("AEGIS_VAULT_PASSPHRASE");
+        is_sealed.then(|| {
+            "the database has no AEGIS_VAULT_PASSPHRASE, so every restart seals the vault"
+                .to_owned()
+        })
+    } else if database.carry_secrets == Some(false) {
+        empties("`database.carry_secrets` forbids an export")
+    } else if database.exports_at_shutdown() && stop_unit::exists(config.node.name.as_str()) {
+        None
+    } else {
+        match DaemonUnit::for_config(path).map(|it| it.name()) {
+            None => empties("The daemon is not a systemd service, so drain the node first"),
+            Some(_) if database.exports_at_shutdown() && !is_daemon_running(config) => return None,
+            Some(unit) if database.exports_at_shutdown() => empties(&format!(
+                "The export is not active. Run `systemctl restart {unit}`; `journalctl -u {unit}` shows any error"
+            )),
+            Some(unit) => empties(&format!(
+                "To keep the secrets in a plain-text file meanwhile, run `sed -i -e '/^export_at_shutdown/d' \
+                 -e '/^\\[database\\]/a export_at_shutdown = true' {} && systemctl try-restart {unit}`",
+                shell_quote(&path.to_string_lossy())
+            )),
+        }
+    };
+    Some(Finding {
+        name: CHECK.to_owned(),
+        problem,
+        is_warning: true,
+    })
+}
