@@ -1,0 +1,150 @@
+//! Stops the real Aegis outside a plan. An orderly stop must keep its secrets, and `status` must
+//! report every loss.
+//!
+//! The scripts are in `tests/lab/shutdown.sh`. `ONLY=reboot,hung` selects cases by prefix.
+
+use std::fs;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use crate::real_aegis::one_host::layout::Manager;
+use crate::rounds::habits::machine::Machine;
+
+/// Shorter than the 90 s after which systemd kills a unit that hangs.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Each line is a case: its name, and a script in which `REBOOT` is an orderly reboot.
+const SYSTEMD: &str = "\
+    reboots: REBOOT expect_secrets; each_node delete_secret first REBOOT expect_kept
+    restart: restart_units; expect_kept
+    crash-after-import: await_poll; restart_units; expect_kept; await_poll; crash 9090; expect_loss vault 9090
+    stop: stop_and_start_later
+    daemon-restart: restart_daemons
+    no-daemon: each_node delete_secret first; daemons disable REBOOT within 60 all_up REBOOT enable_daemons; expect_kept
+    other-value: daemons disable REBOOT set_other_value_before_import
+    hung: kill -STOP $(pid_of 7001) REBOOT check_stop_delay; expect_loss vault 7001
+    late-deletion: delete_secret_during_stop; daemons disable REBOOT within 60 all_up; set_secret third 7001; enable_daemons; expect_kept_or_reported
+    full-at-shutdown: use_small_disk; fill_disk REBOOT free_disk; expect_loss vault 7001
+    full-at-start: use_small_disk; daemons disable REBOOT fill_disk; enable_daemons || true; free_disk; expect_kept
+    soak: change_secrets_in_soak REBOOT finish_interrupted_plan";
+
+const PM2: &str = "\
+    reboot: REBOOT expect_kept
+    restart: restart_units; expect_kept
+    pm2-restart: pm2_restart 7001; expect_loss vault 7001; write_key_in_memory; pm2_restart 9090; expect_loss key 9090
+    crash: crash 7001; expect_loss vault 7001; write_key_in_memory; crash 9090; expect_loss key 9090
+    scope: move_pm2_to_scope; each_node delete_secret first REBOOT expect_kept
+    no-quorum: systemctl disable $DAEMON REBOOT import_without_quorum
+    nothing-to-lose: restart_twice_and_crash_twice";
+
+/// The database runs in the supervisor's unit only after the first reboot.
+const SUPERVISOR: &str = "\
+    reboots: REBOOT expect_kept; grep aegis-updates-database /proc/$(pid_of 7001)/cgroup; delete_secret first 7001 REBOOT expect_kept
+    sealed: vault 7001 seal -X POST REBOOT expect_loss vault 7001
+    forbidden: forbid_export; systemctl disable $DAEMON REBOOT expect_no_export";
+
+const UPGRADE: &str = "\
+    upgraded: systemctl disable $DAEMON REBOOT expect_no_export
+    adopted-again: set_up; systemctl disable $DAEMON REBOOT expect_no_export
+    consent: type_step_from_doctor REBOOT expect_kept
+    leave: leave_and_check";
+
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
+fn secrets_survive_under_systemd() {
+    let machine = boot(Manager::Systemd, 2);
+    machine.run("set_up");
+    run_cases(&machine, SYSTEMD);
+}
+
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
+fn secrets_survive_under_pm2() {
+    let machine = boot(Manager::Pm2, 2);
+    machine.run("set_up");
+    run_cases(&machine, PM2);
+}
+
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
+fn secrets_survive_under_the_supervisor_with_a_login() {
+    let machine = boot(Manager::Systemd, 1);
+    machine.run("start_by_hand_with_login; set_up");
+    run_cases(&machine, SUPERVISOR);
+}
+
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
+fn upgraded_host_exports_only_with_consent() {
+    let machine = boot(Manager::Systemd, 1);
+    if let Ok(package) = std::env::var("RELEASED_PACKAGE") {
+        machine
+            .host()
+            .copy(package.as_ref(), "/var/tmp/released.deb");
+    }
+    machine.run("set_up_before_upgrade");
+    run_cases(&machine, UPGRADE);
+}
+
+/// The second node has no `--data-dir`.
+fn boot(manager: Manager, nodes: usize) -> Machine {
+    let machine = Machine::boot(manager, Some(9090));
+    if nodes == 1 {
+        machine.run("touch single-node");
+    }
+    machine.load("shutdown.sh");
+    machine.run("shrink_layout");
+    machine
+}
+
+fn run_cases(machine: &Machine, cases: &str) {
+    let only = std::env::var("ONLY").unwrap_or_default();
+    let mut failed = Vec::new();
+    for case in cases.lines() {
+        let (name, script) = case.trim().split_once(": ").unwrap();
+        if !only.split(',').any(|prefix| name.starts_with(prefix)) {
+            continue;
+        }
+        if catch_unwind(AssertUnwindSafe(|| run_case(machine, script))).is_ok() {
+            println!("case {name} passed");
+        } else {
+            println!("case {name} FAILED");
+            failed.push(name);
+            machine.run("recover_from_failure");
+        }
+    }
+    assert!(failed.is_empty(), "failed cases: {}", failed.join(","));
+}
+
+fn run_case(machine: &Machine, script: &str) {
+    for (index, part) in format!("begin_case; {script}").split("REBOOT").enumerate() {
+        if index > 0 {
+            reboot(machine);
+        }
+        machine.run(part);
+    }
+}
+
+/// Unlike `Machine::reboot`, this leaves the order of the stops to systemd.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "polls real processes outside a runtime"
+)]
+fn reboot(machine: &Machine) {
+    let namespace = machine.run("readlink /proc/1/ns/pid");
+    let is_on_host = |process: &PathBuf| {
+        fs::read_link(process.join("ns/pid")).is_ok_and(|it| it == Path::new(namespace.trim()))
+    };
+    let processes = fs::read_dir("/proc").unwrap().flatten().map(|it| it.path());
+    let processes = Vec::from_iter(processes.filter(is_on_host));
+    let began = Instant::now();
+    machine.run("systemctl --no-block exit");
+    while processes.iter().any(is_on_host) {
+        assert!(began.elapsed() < SHUTDOWN_TIMEOUT, "the shutdown hangs");
+        sleep(Duration::from_millis(100));
+    }
+    println!("the shutdown took {:.1?}", began.elapsed());
+    machine.host().power_on();
+}
