@@ -13,6 +13,7 @@ mod power_cuts;
 mod privileges;
 mod settings;
 mod shared_binary;
+mod shutdown;
 mod stop_guard;
 
 use self::host::Host;
@@ -112,7 +113,7 @@ fn pm2_of_another_user_starts_the_release_exactly_once() {
         // The wait outlasts a restart timer that was not cancelled.
         let log = host.run(&format!(
             r#"as_aegis "pm2 start /opt/aegis/aegis-server --name aegis --interpreter none {delay} -- $ARGS" > /dev/null
-            form; {{ aegis-updates doctor || true; }} | grep '^ok *process manager'
+            form; {{ aegis-updates doctor -o json || true; }} | jq -r '.checks[] | [.status, .name] | @tsv' | grep '^ok.process manager'
             roll 1.1.0; sleep 10; cat $AEGIS_HOME/.pm2/logs/*"#
         ));
         assert_eq!(log.matches("1.1.0 listens").count(), 1, "{delay}");
