@@ -79,6 +79,9 @@ impl Session<'_> {
             return Err(Unknown::unavailable("`database.carry_secrets` is off"));
         }
         let (aegis, helper) = (self.protector.adapter.as_aegis()?, &self.protector.helper);
+        if self.protector.control().fence().is_some() {
+            self.protector.disarm_stop_unit();
+        }
         let vault = read_vault(aegis, mode).await?;
         if mode == ExportMode::Probe {
             return Ok(probe(aegis, vault).await);

@@ -160,6 +160,17 @@ impl StopUnit {
 }
 
 impl Protector {
+    /// Stops the unit in the background, so that a plan's stop of the database does not wait for it.
+    pub(super) fn disarm_stop_unit(&self) {
+        if let Some(node) = self.stop_unit.as_ref().map(|it| it.node.clone()) {
+            tokio::spawn(async move {
+                if let Err(why) = remove(&node).await {
+                    tracing::debug!(%why, "the export's unit will stop with the database");
+                }
+            });
+        }
+    }
+
     /// Creates the unit if it is wanted and missing. Returns false if that has to wait. `doctor`
     /// reports a failure.
     pub(super) async fn arm_stop_unit(&self, process: Option<ProcessIdentity>) -> bool {
