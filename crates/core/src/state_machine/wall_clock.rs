@@ -135,6 +135,19 @@ fn metadata_expiries(state: &State) -> impl Iterator<Item = u64> {
     roles.map(|(_, at_ms)| at_ms)
 }
 
+/// Returns the latest expiry time of a hold that no correction can bring back.
+pub(super) fn final_hold_expiry_ms(state: &State) -> u64 {
+    let jumps = state
+        .head
+        .clock_history
+        .jumps
+        .iter()
+        .filter(|_| state.head.version >= Cluster::SIXTH);
+    jumps.fold(state.head.clock.wall_ms, |at_ms, jump| {
+        at_ms.saturating_sub(jump.length_ms)
+    })
+}
+
 /// Returns the time to store with a new expiry, from which a correction learns whether to move it.
 pub(super) fn issue_time_ms(state: &State) -> Option<u64> {
     (state.head.version >= Cluster::FIFTH).then_some(state.head.clock.wall_ms)
@@ -188,7 +201,7 @@ fn correct(state: &mut State, context: &mut Context<'_>, stamp_ms: u64, from_ms:
     state.head.clock_history.corrected_index = context.position.index;
 }
 
-/// Converts stored times to the corrected clock. Whatever had expired at `from_ms` stays expired,
+/// Converts stored times to the corrected clock. A right that had expired at `from_ms` stays expired,
 /// and whatever was created after a jump keeps its age and its remaining lifetime.
 struct Correction {
     from_ms: u64,
@@ -216,7 +229,12 @@ impl Correction {
             }
         }
         for hold in state.head.holds.values_mut() {
-            self.move_expiry(hold.since_wall_ms, &mut hold.until_wall_ms);
+            // A hold grants no right, so it is safe to bring back.
+            if state.head.version >= Cluster::SIXTH {
+                self.move_deadline(hold.since_wall_ms, &mut hold.until_wall_ms);
+            } else {
+                self.move_expiry(hold.since_wall_ms, &mut hold.until_wall_ms);
+            }
             self.move_times(&mut hold.since_wall_ms);
         }
         let run_ms = state.run_ms();
@@ -266,17 +284,22 @@ impl Correction {
         }
     }
 
-    /// Converts an expiry time that was set at `set_at_ms`. `None` means before every jump.
-    fn move_expiry(&self, mut set_at_ms: Option<u64>, until_ms: &mut u64) {
+    /// Like `move_deadline`, but what had expired stays expired.
+    fn move_expiry(&self, set_at_ms: Option<u64>, until_ms: &mut u64) {
         let has_expired = *until_ms <= self.from_ms;
+        self.move_deadline(set_at_ms, until_ms);
+        if has_expired {
+            *until_ms = (*until_ms).min(self.to_ms);
+        }
+    }
+
+    /// Converts a deadline that was set at `set_at_ms`. `None` means before every jump.
+    fn move_deadline(&self, mut set_at_ms: Option<u64>, until_ms: &mut u64) {
         for jump in &self.undone {
             jump.undo_expiry(set_at_ms, until_ms);
             if let Some(at_ms) = &mut set_at_ms {
                 jump.undo(at_ms);
             }
-        }
-        if has_expired {
-            *until_ms = (*until_ms).min(self.to_ms);
         }
     }
 }

@@ -13,7 +13,9 @@ use crate::plans::strategy::Strategy;
 use crate::releases::repository::Repository;
 use crate::state_machine::apply::{Outcome, apply};
 use crate::state_machine::approvals::valid_approvals;
-use crate::state_machine::commands::{Command, CreateToken, HoldRolls, Purpose, RotateToken, Tick};
+use crate::state_machine::commands::{
+    Command, CreateToken, HoldRolls, Purpose, ReleaseHold, RotateToken, Tick,
+};
 use crate::state_machine::hold_gates::active_holds;
 use crate::state_machine::persistence::{all_rows, restore};
 use crate::state_machine::submission::{Position, RequestKey, Submission};
@@ -165,6 +167,37 @@ fn tokens_and_holds_keep_their_lifetime_or_stay_expired() {
     let left = ["expired", "before", "renewed", "during"].map(|id| expiry(&cluster, id) - START);
     assert_eq!(left, [0, DAY, HOUR, HOUR]);
     assert_eq!(active_holds(&cluster.state).count(), 3);
+}
+
+#[test]
+fn correction_brings_back_a_hold_but_not_a_token() {
+    let mut cluster = formed();
+    cluster.state.head.version = Cluster::SIXTH;
+    issue(&mut cluster, "held", HOUR);
+    issue(&mut cluster, "released", HOUR);
+    issue(&mut cluster, "admin", 2 * DAY);
+    set_clocks(&mut cluster, START + DAY);
+    for holder in [
+        None,
+        Some(crate::journal::record::actor_name("token released").to_owned()),
+    ] {
+        apply_as_token(
+            &mut cluster,
+            "admin",
+            ReleaseHold { all: false, holder }.into(),
+        );
+    }
+    set_clocks(&mut cluster, START);
+    let holds =
+        active_holds(&cluster.state).map(|(name, hold)| (name.as_str(), hold.until_wall_ms));
+    assert_eq!(Vec::from_iter(holds), [("token held", START + HOUR)]);
+    assert!(
+        !cluster
+            .state
+            .tokens
+            .values()
+            .any(|it| it.id == "held" && it.is_valid_at(START))
+    );
 }
 
 #[test]

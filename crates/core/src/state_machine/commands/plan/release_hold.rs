@@ -7,9 +7,9 @@ use crate::journal::fact::Fact;
 use crate::journal::record::actor_name;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Class, Proposer};
-use crate::state_machine::hold_gates;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
+use crate::state_machine::{hold_gates, wall_clock};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseHold {
@@ -40,9 +40,17 @@ impl Apply for ReleaseHold {
                 })
         };
         let is_selected = |stored_name: &String| self.all || is_requested_holder(stored_name);
-        let holders = hold_gates::active_holds(state).map(|(stored_name, _)| stored_name.clone());
-        let (released, others): (Vec<String>, Vec<String>) = holders.partition(is_selected);
+        let expired_ms = wall_clock::final_hold_expiry_ms(state);
+        let holds = state
+            .head
+            .holds
+            .iter()
+            .filter(|(_, hold)| hold.until_wall_ms > expired_ms);
+        let (released, kept): (Vec<String>, Vec<String>) =
+            holds.map(|(name, _)| name.clone()).partition(is_selected);
         if released.is_empty() {
+            let others =
+                Vec::from_iter(hold_gates::active_holds(state).map(|(name, _)| name.clone()));
             return if others.is_empty() {
                 Ok(Reply::Unchanged)
             } else {
@@ -53,7 +61,7 @@ impl Apply for ReleaseHold {
         state
             .head
             .holds
-            .retain(|stored_name, _| others.contains(stored_name));
+            .retain(|stored_name, _| kept.contains(stored_name));
         context.facts.push(Fact::HoldReleased { of: released });
         Ok(Reply::Done)
     }
