@@ -11,6 +11,7 @@ use super::fixture::{Fixture, PLAN};
 use crate::advice::attention::explain;
 use crate::base::digest::Digest;
 use crate::base::ids::PlanId;
+use crate::base::version::Cluster;
 use crate::fleet::view::Liveness;
 use crate::journal::fact::Fact;
 use crate::plans::plan::Status;
@@ -80,6 +81,24 @@ fn automatic_roll_starts_once_inside_window() {
     let plan: &mut _ = fixture.state.plans.get_mut(&id).unwrap();
     plan.status = Status::RolledBack;
     assert!(!starts_roll(&fixture), "a release is attempted only once");
+}
+
+#[test]
+fn passed_rehearsal_is_not_the_automatic_attempt() {
+    for (version, rehearse_only, status, starts) in [
+        (Cluster::SIXTH, true, Status::Cancelled, true),
+        (Cluster::SIXTH, true, Status::Failed, false),
+        (Cluster::SIXTH, false, Status::Cancelled, false),
+        (Cluster::FIFTH, true, Status::Cancelled, false),
+    ] {
+        let mut fixture = idle_cluster(Some("daily 00:00-00:00"));
+        fixture.state.head.version = version;
+        let plan = fixture.plan();
+        plan.release.as_mut().unwrap().sha256 = Digest::of(b"newest");
+        plan.data.get_or_insert_default().rehearse_only = rehearse_only;
+        plan.status = status;
+        assert_eq!(starts_roll(&fixture), starts);
+    }
 }
 
 /// A release's signer can limit it to a cohort, or delay it.

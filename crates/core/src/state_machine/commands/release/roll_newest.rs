@@ -7,6 +7,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::digest::Digest;
+use crate::base::version::Cluster;
+use crate::plans::plan::{Plan, Status};
 use crate::plans::spec::{Kind, Release};
 use crate::plans::strategy::Strategy;
 use crate::policy::{Candidate, Policy, Reason};
@@ -114,7 +116,7 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
         .plans
         .values()
         .rev()
-        .find(|plan| is_same_release(plan.release.as_ref()));
+        .find(|plan| is_same_release(plan.release.as_ref()) && is_attempt(state, plan));
     let request_check = check_request(state, Some(release), None, &strategy);
     let state_reasons = [
         (!is_same_release(newest_of(state, repository))).then_some(Reason::NotNewest),
@@ -130,6 +132,12 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
     ];
     reasons.extend(state_reasons.into_iter().flatten());
     reasons
+}
+
+/// A rehearsal that finds no fault ends as `Cancelled`, and leaves the release its automatic attempt.
+fn is_attempt(state: &State, plan: &Plan) -> bool {
+    let is_rehearsal = plan.data.as_ref().is_some_and(|it| it.rehearse_only);
+    !(is_rehearsal && plan.status == Status::Cancelled && state.head.version >= Cluster::SIXTH)
 }
 
 /// Returns the release that waits only for the update window or its earliest start time. Hosts
