@@ -22,12 +22,12 @@ use aegis_updates_core::state_machine::commands::plan::edit_plan::Source;
 use aegis_updates_core::state_machine::commands::{
     AbortSnapshot, AcknowledgeLoss, AdvanceEpoch, ApprovePlan, ApproveSnapshot, CancelPlan, Change,
     ChangeSettings, ClearDrift, CloseMembership, Command, DropScope, EditPlan, ExecutePlan,
-    FormCluster, HoldRolls, InvalidateCache, LabelNode, LiftQuarantine, MarkNodeDown, MarkNodeUp,
-    OpenMembership, OverrideGate, PausePlan, ProposeSnapshot, PruneJournal, PublishPolicy,
-    PutScope, QuarantineRelease, RaiseVersion, RecordUpload, ReleaseHold, ReleaseSlot,
-    ReplaceAdmin, RestoreBackups, RestoreState, ResumePlan, RetryNode, RevokeToken, RollBackPlan,
-    RotateToken, ScheduleRolls, Settings, SkipNode, StartCaRotation, TrustRepository, UndrainNode,
-    UpdateMetadata,
+    FormCluster, HoldRolls, InheritNode, InvalidateCache, LabelNode, LiftQuarantine, MarkNodeDown,
+    MarkNodeUp, OpenMembership, OverrideGate, PausePlan, ProposeSnapshot, PruneJournal,
+    PublishPolicy, PutScope, QuarantineRelease, RaiseVersion, RecordUpload, ReleaseHold,
+    ReleaseSlot, ReplaceAdmin, RestoreBackups, RestoreState, ResumePlan, RetryNode, RevokeToken,
+    RollBackPlan, RotateToken, ScheduleRolls, Settings, SkipNode, StartCaRotation, TrustRepository,
+    UndrainNode, UpdateMetadata,
 };
 use aegis_updates_testbed::in_process::fixtures::{
     join_token, joiner, node_name, repository, spec, token,
@@ -49,6 +49,10 @@ pub fn operator_commands() -> Vec<Command> {
             node: node_name(2),
             set: vec!["role=replica".parse().unwrap()],
             remove: Vec::new(),
+        }),
+        Command::InheritNode(InheritNode {
+            old: node_name(2),
+            new: node_name(3),
         }),
         Command::RotateToken(RotateToken {
             id: "viewer-1".to_owned(),

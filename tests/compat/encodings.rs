@@ -42,7 +42,7 @@ const RELEASED_COMMANDS: &str = "
     AbortSnapshot AcceptPermit AcknowledgeLoss AdvanceAuthority AdvanceEpoch ApprovePlan
     ApproveSnapshot ArmNode CancelPlan ChangeSettings ClearDrift CloseMembership CreatePlan
     CreateToken DropScope EditPlan ExecutePlan FailHandoff FailNode FormCluster GiveUpNode Grant
-    HoldRolls InvalidateCache JoinCluster KeepMetadata KeepNotified KeepScope KeepUpload LabelNode
+    HoldRolls InheritNode InvalidateCache JoinCluster KeepMetadata KeepNotified KeepScope KeepUpload LabelNode
     LeaveRevoked LiftQuarantine LoseQuorum MarkNodeDown MarkNodeUp MoveNode NoteBackup NoteCutOff
     Observe OpenMembership OpenTerm OverrideGate PausePlan ProposeSnapshot PruneJournal
     PublishPolicy QuarantineRelease RaiseVersion RecordNoReturn RecoverCluster ReleaseHold

@@ -94,6 +94,10 @@ pub struct Scope {
     /// Whether `plan` is a hard fork, so that updated nodes must not communicate with nodes on an
     /// older release.
     pub partition_required: bool,
+    /// The nodes that are not members of the cluster now. Each returns to `nodes` if it joins again.
+    #[serde(default)]
+    #[schema(value_type = Vec<NodeName>)]
+    pub removed_nodes: BTreeSet<NodeName>,
 }
 
 /// The kind of scope, derived from its approvers and nodes.
@@ -118,6 +122,11 @@ impl Scope {
             approvers,
             rollback,
         } = scope;
+        let (members, removed_nodes): (BTreeSet<_>, _) = nodes
+            .iter()
+            .cloned()
+            .partition(|it| state.nodes.contains_key(it));
+        let nodes = &members;
         let ScopeStatus {
             residency,
             transition,
@@ -144,6 +153,7 @@ impl Scope {
             },
             partition_required: update.is_some_and(|plan| plan.strategy.hard_fork),
             nodes: nodes.clone(),
+            removed_nodes,
             approvers: approvers.clone(),
             rollback: *rollback,
             versions: scope_nodes
@@ -188,7 +198,8 @@ impl Scope {
         id: PlanId,
         nodes: impl Iterator<Item = &'a NodeName>,
     ) -> Result<(), String> {
-        let others = nodes.filter(|node| !self.nodes.contains(node));
+        let others =
+            nodes.filter(|node| !self.nodes.contains(node) && !self.removed_nodes.contains(node));
         let others: Vec<&str> = others.map(NodeName::as_str).collect();
         if others.is_empty() {
             return Ok(());

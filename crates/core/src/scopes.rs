@@ -13,6 +13,7 @@ use crate::base::ids::NodeName;
 pub struct Scope {
     /// Has the same syntax as a node name.
     pub name: NodeName,
+    /// Includes removed nodes, so that one that joins again needs the same approvals.
     pub nodes: BTreeSet<NodeName>,
     /// The IDs of the tokens that must all approve a plan for these nodes. No other token can
     /// substitute. If empty, only the cluster's approval rule applies.

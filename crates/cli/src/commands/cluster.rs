@@ -18,10 +18,10 @@ use aegis_updates_core::base::version::Supported;
 use aegis_updates_core::state_machine::commands as machine;
 use clap::{Args, Subcommand};
 
-use super::backup;
 use super::backup::ArchiveVerb;
 use super::can_stop::can_stop;
 use super::hold::{self, HoldVerb};
+use super::{backup, removal};
 use crate::args::DEFAULT_CONFIG;
 use crate::exit::{Exit, Failure};
 use crate::output::term::note;
@@ -190,31 +190,6 @@ pub struct Settings {
     snapshot_approvals: Option<usize>,
 }
 
-/// Prints the cleanup steps that follow the removal of a member.
-fn print_removal_hints(node: &str) {
-    note!(
-        "removed {node} from the cluster; if its host still exists and will not join again, stop \
-         the daemon on {node} and run `aegis-updates node leave` there (with `--config` if that \
-         host has several daemons)"
-    );
-    note!(
-        "if {node} was ever a voter, it has the CA's private key; replace the CA with \
-         `aegis-updates cluster rotate-ca`"
-    );
-}
-
-async fn warn_if_rejoin_loses_state(session: &Session, node: &str) {
-    let needed = aegis_updates_core::base::version::Cluster::FOURTH;
-    let cluster = session.client.cluster().await;
-    if cluster.is_ok_and(|cluster| cluster.version < needed) {
-        note!(
-            "warning: below cluster version 4, {node} does not get its labels and unacknowledged \
-             losses back if it joins again. If an active plan has updated it, a rollback will not \
-             include it, unless you first run `aegis-updates plan cancel`"
-        );
-    }
-}
-
 // `asked` is the API's name for the member that served the request.
 const CLUSTER: &[Column<Cluster>] = columns![Cluster:
     "cluster" cluster, "version" version, "incarnation" incarnation, "leader" leader, "term" term,
@@ -271,18 +246,9 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> CommandResul
             note!("demoted {node} to learner");
         }
         ClusterVerb::Replace { old, new } => {
-            replace(session, ReplaceMemberRequest { old, new }).await?
+            removal::replace(session, ReplaceMemberRequest { old, new }).await?
         }
-        ClusterVerb::Remove { node } => {
-            warn_if_rejoin_loses_state(session, &node).await;
-            confirm::by_name(
-                session,
-                &format!("{node} will be removed from the cluster."),
-            )
-            .await?;
-            client.remove_member(&node).await?;
-            print_removal_hints(&node);
-        }
+        ClusterVerb::Remove { node } => removal::remove(session, &node).await?,
         ClusterVerb::Set(settings) => set(session, settings).await?,
         ClusterVerb::Hold(verb) => hold::run(session, verb).await?,
         ClusterVerb::Archive(verb) => return backup::run(session, verb).await,
@@ -402,16 +368,6 @@ async fn rotate_ca(
          scrapers need the new CA: when the rotation completes, copy tls/ca.pem from a member's \
          node.data_dir over the file that they pass to --ca-file"
     );
-    Ok(())
-}
-
-async fn replace(session: &Session, body: ReplaceMemberRequest) -> Result<(), Failure> {
-    let ReplaceMemberRequest { old, new } = &body;
-    let message = format!("{old} will be removed from the cluster and replaced with {new}.");
-    confirm::by_name(session, &message).await?;
-    session.client.replace_member(&body).await?;
-    note!("replaced {old} with {new}");
-    print_removal_hints(old);
     Ok(())
 }
 

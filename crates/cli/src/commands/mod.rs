@@ -25,6 +25,7 @@ mod plan_prompt;
 pub(crate) mod policy;
 pub(crate) mod preview;
 pub(crate) mod release;
+mod removal;
 pub(crate) mod restart;
 pub mod roll;
 pub mod rollback;

@@ -101,7 +101,7 @@ const SCOPES: &[Column<Scope>] = columns![Scope:
     "ROLLBACK" rollback,
 ];
 const SCOPE: &[Column<Scope>] = columns![Scope:
-    "scope" name, "nodes" nodes, "approvers" approvers, "rollback" rollback, "versions" versions,
+    "scope" name, "nodes" nodes, "removed nodes" removed_nodes, "approvers" approvers, "rollback" rollback, "versions" versions,
     "plan" plan, "target release" residency as format_residency, "state" transition as format_transition,
     "failure" failure, "hard fork" partition_required,
 ];

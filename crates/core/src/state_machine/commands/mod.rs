@@ -27,8 +27,8 @@ use self::cluster::{
 pub use self::node::grant::Purpose;
 use self::node::{
     accept_permit, acknowledge_loss, arm_node, clear_drift, fail_node, grant, handle_unreachable,
-    label_node, mark_down, observe, record_unreachable, release_slot, retry_node, revert_node,
-    skip_node, undrain_node,
+    inherit_node, label_node, mark_down, observe, record_unreachable, release_slot, retry_node,
+    revert_node, skip_node, undrain_node,
 };
 use self::plan::{
     approve_plan, cancel_plan, create_plan, edit_plan, execute_plan, hold_rolls, override_gate,
@@ -207,6 +207,7 @@ commands! {
     acknowledge_loss::AcknowledgeLoss,
     record_no_return::RecordNoReturn,
     publish_policy::PublishPolicy,
+    inherit_node::InheritNode,
 }
 
 impl Apply for Command {

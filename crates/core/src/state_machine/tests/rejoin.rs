@@ -9,11 +9,12 @@ use crate::fleet::observation::{Notice, Report};
 use crate::plans::plan::Status;
 use crate::plans::spec::Binary;
 use crate::plans::strategy::Strategy;
+use crate::scopes::Scope;
 use crate::state_machine::commands::plan::roll_back_plan::targets;
-use crate::state_machine::commands::{CloseMembership, RollBackPlan};
-use crate::state_machine::invariants;
+use crate::state_machine::commands::{CloseMembership, InheritNode, PutScope, RollBackPlan};
 use crate::state_machine::removed_nodes::RECORDS_MAX;
 use crate::state_machine::test_log::{PLAN, TestCluster, healthy, name, new_binary, old_binary};
+use crate::state_machine::{approvals, invariants};
 
 fn updated_canary() -> TestCluster {
     let mut cluster = TestCluster::rolling(4, Strategy::default());
@@ -144,4 +145,58 @@ fn oldest_record_is_dropped_at_the_limit() {
     rejoin(&mut cluster);
     assert!(cluster.node(2).labels.is_empty());
     assert_eq!(cluster.state.head.removed_nodes.len(), RECORDS_MAX);
+}
+
+#[test]
+fn replacement_and_returning_node_need_the_scope_approver() {
+    let mut cluster = updated_canary();
+    cluster.state.scopes.insert(Scope {
+        name: name(9),
+        nodes: [name(2)].into(),
+        approvers: ["lead".to_owned()].into(),
+        rollback: None,
+    });
+    cluster.node(2).labels = [(name(7), name(2)), (name(8), name(2))].into();
+    cluster.node(4).labels = [(name(8), name(4))].into();
+    let inherit = InheritNode {
+        old: name(2),
+        new: name(4),
+    };
+    assert!(cluster.apply_as_operator(inherit.clone().into()).is_err());
+    cluster.state.head.version = Cluster::SIXTH;
+    cluster.apply_as_operator(inherit.into()).unwrap();
+    remove_node(&mut cluster, 2);
+    rejoin(&mut cluster);
+    assert_eq!(
+        Vec::from_iter(cluster.node(4).labels.values().cloned()),
+        [name(2), name(4)]
+    );
+    for (number, needed) in [(2, 1), (3, 0), (4, 1)] {
+        let mut plan = cluster.plan().clone();
+        plan.requested_nodes = Some([name(number)].into());
+        assert_eq!(approvals::required_for(&cluster.state, &plan), needed);
+    }
+}
+
+#[test]
+fn edited_scope_keeps_its_removed_node() {
+    let mut cluster = updated_canary();
+    cluster.state.head.version = Cluster::SIXTH;
+    let put = |number| PutScope {
+        scope: Scope {
+            name: name(9),
+            nodes: [name(number)].into(),
+            approvers: [].into(),
+            rollback: None,
+        },
+    };
+    cluster.apply_as_operator(put(2).into()).unwrap();
+    remove_node(&mut cluster, 2);
+    for number in [3, 4] {
+        cluster.apply_as_operator(put(number).into()).unwrap();
+        assert_eq!(
+            cluster.state.scopes[&name(9)].nodes,
+            [name(2), name(number)].into()
+        );
+    }
 }

@@ -3,11 +3,13 @@
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::cluster::{Member, MemberAddressRequest, Members, ReplaceMemberRequest};
 use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::state_machine::commands::{Apply as _, InheritNode};
 use aegis_updates_core::state_machine::refusal::Refusal;
 
 use crate::control::service::MembershipAction;
 use crate::http::call::{Call, node_name};
 use crate::http::error::Problem;
+use crate::http::error_kind::Kind;
 use crate::http::route::routes;
 
 routes! {
@@ -47,6 +49,9 @@ async fn set_address(call: Call, body: MemberAddressRequest) -> Result<WriteOutc
 /// between. A retry continues where the last attempt stopped.
 async fn replace(call: Call, body: ReplaceMemberRequest) -> Result<WriteOutcome, Problem> {
     let (old, new) = (node_name(&body.old)?, node_name(&body.new)?);
+    if old == new {
+        return Err(Kind::DuplicateNodes.problem(format!("{old} cannot replace itself")));
+    }
     let state_read = call.read().await?;
     let (state, voters) = (&state_read.state, &state_read.state.head.membership.voters);
     let is_voter = |name| Ok::<_, Refusal>(voters.contains(&state.node(name)?.member));
@@ -55,8 +60,15 @@ async fn replace(call: Call, body: ReplaceMemberRequest) -> Result<WriteOutcome,
         is_below_voter_limit.is_some_and(|cluster| voters.len() < cluster.settings.voters_max);
     // At the voter limit, skip the promotion. The removal frees a place, and the new member is then
     // promoted automatically.
-    if is_voter(&old)? && !is_voter(&new)? && is_below_voter_limit {
-        change(&call, new, MembershipAction::Promote).await?;
+    if (is_voter(&old)?, is_voter(&new)?) == (true, false) && is_below_voter_limit {
+        change(&call, new.clone(), MembershipAction::Promote).await?;
+    }
+    let inherit = InheritNode {
+        old: old.clone(),
+        new,
+    };
+    if state.head.version >= inherit.min_cluster_version() {
+        call.submit_unkeyed(inherit).await?;
     }
     change(&call, old, MembershipAction::Remove).await
 }

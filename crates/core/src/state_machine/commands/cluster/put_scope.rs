@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::version::Cluster;
 use crate::journal::fact::Fact;
 use crate::scopes::Scope;
 use crate::state_machine::apply::Context;
@@ -47,10 +48,25 @@ impl Apply for PutScope {
         if let Some(id) = approvers.iter().find(|id| !has_key(id)) {
             return Err(Refusal::NoApproverToken { id: id.clone() });
         }
-        if state.scopes.get(name) == Some(&self.scope) {
+        let mut scope = self.scope.clone();
+        // A removed node cannot be listed, and must need its approvers if it joins again.
+        if let Some(stored) = state
+            .scopes
+            .get(name)
+            .filter(|_| state.head.version >= Cluster::SIXTH)
+        {
+            scope.nodes.extend(
+                stored
+                    .nodes
+                    .iter()
+                    .filter(|it| !state.nodes.contains_key(*it))
+                    .cloned(),
+            );
+        }
+        if state.scopes.get(name) == Some(&scope) {
             return Ok(Reply::Unchanged);
         }
-        state.scopes.insert(self.scope.clone());
+        state.scopes.insert(scope);
         context.facts.push(Fact::ScopeKept {
             scope: name.clone(),
             nodes: nodes.clone(),

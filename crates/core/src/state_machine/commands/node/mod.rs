@@ -8,6 +8,7 @@ pub(crate) mod clear_drift;
 pub(crate) mod fail_node;
 pub mod grant;
 pub(crate) mod handle_unreachable;
+pub(crate) mod inherit_node;
 pub(crate) mod label_node;
 pub(crate) mod mark_down;
 pub mod observe;
