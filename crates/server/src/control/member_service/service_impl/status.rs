@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use aegis_updates_api::member::{Identity, RaftStatus};
 use aegis_updates_core::advice::restores;
+use aegis_updates_core::base::address::host_of;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::base::limits::ISOLATED_AFTER;
 use aegis_updates_raft::view::Role;
@@ -24,7 +25,20 @@ impl StatusService for MemberService {
         let ids = |ids: BTreeSet<u64>| ids.into_iter().map(MemberId).collect();
         let state = self.replica.state();
         let callers = self.replica.member().removed_callers().into_iter();
+        // A call is remembered for some seconds, during which its host can have joined again.
+        let has_rejoined = |member: u64, address: &str| {
+            let there = Vec::from_iter(
+                state
+                    .nodes
+                    .values()
+                    .filter(|it| host_of(&it.peer) == address),
+            );
+            there.iter().any(|it| {
+                it.member.0 > member && (there.len() == 1 || !view.nodes.contains_key(&it.member.0))
+            })
+        };
         let removed_hosts = callers
+            .filter(|(member, address)| !has_rejoined(*member, &address.to_string()))
             .filter(|(member, _)| state.node_of_member(MemberId(*member)).is_none())
             .map(|(_, address)| address.to_string())
             .collect();
