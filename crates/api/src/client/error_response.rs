@@ -18,6 +18,12 @@ impl ErrorResponse {
         matches!(self.body.code.as_str(), "no_leader" | "quorum_lost")
     }
 
+    /// Returns true if another member may succeed: this one may be cut off, or dead behind a proxy.
+    pub(super) fn is_members_own(&self) -> bool {
+        self.is_leaderless()
+            || self.body.code == "unknown_answer" && matches!(self.status, 502..=504)
+    }
+
     /// Returns true if the write may or may not have been committed.
     pub fn is_outcome_unknown(&self) -> bool {
         self.body.code == "outcome_unknown"

@@ -14,7 +14,7 @@ mod transport;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use aegis_updates_http_client as http_client;
@@ -83,6 +83,8 @@ pub struct Client {
     members: Vec<Member>,
     /// The index of the current member, modulo the number of members. The next call starts there.
     current: AtomicUsize,
+    /// The value of `current` at the last successful response.
+    last_good: Arc<AtomicUsize>,
     /// When a read last found no leader on any member. For `LEADERLESS_TTL` afterwards, reads go
     /// directly to a member's local state.
     leaderless_at: Mutex<Option<Instant>>,
@@ -131,8 +133,16 @@ impl Client {
             members: members?,
             settings,
             current: AtomicUsize::new(0),
+            last_good: Arc::default(),
             leaderless_at: Mutex::new(None),
         })
+    }
+
+    /// Starts at the member that last served any client with the same `last_good`.
+    pub fn resuming(mut self, last_good: Arc<AtomicUsize>) -> Self {
+        self.current = last_good.load(Ordering::Relaxed).into();
+        self.last_good = last_good;
+        self
     }
 
     /// Sets the reason that is sent with subsequent writes.
@@ -196,7 +206,7 @@ impl Client {
             .await;
         for _ in 1..self.members.len() {
             match &outcome {
-                Err(Error::Refused(rejection)) if rejection.is_leaderless() => self.next_member(),
+                Err(Error::Refused(rejection)) if rejection.is_members_own() => self.next_member(),
                 _ => break,
             }
             outcome = self
@@ -315,7 +325,15 @@ impl Client {
                         why: error_chain(&error),
                     });
                 }
-                Ok(response) => return Err(Error::Refused(read_error_response(response).await)),
+                Ok(response) => match read_error_response(response).await {
+                    rejection
+                        if rejection.is_members_own()
+                            || rejection.is_retryable() && rejection.status != 429 =>
+                    {
+                        last_error = Error::Refused(rejection)
+                    }
+                    rejection => return Err(Error::Refused(rejection)),
+                },
                 Err(error) => last_error = self.unreachable_error(member, &error),
             }
             // The server rejects an unauthorized or rate-limited upload immediately, and the client
@@ -365,8 +383,12 @@ impl Client {
     }
 
     async fn call<T: DeserializeOwned>(&self, request: Request<'_>) -> Result<T, Error> {
-        self.call_with_retries(request, ErrorResponse::is_retryable)
-            .await
+        let asked = AtomicUsize::new(1);
+        let should_retry = |it: &ErrorResponse| {
+            it.is_retryable()
+                || it.is_members_own() && asked.fetch_add(1, Ordering::Relaxed) < self.members.len()
+        };
+        self.call_with_retries(request, should_retry).await
     }
 
     /// Sends a request, retrying across members until the timeout. Transport errors are always
@@ -400,25 +422,35 @@ impl Client {
                 .timeout(attempt_timeout)
                 .send()
                 .await;
+            let result = match result {
+                Ok(response) if response.status().is_success() => match response.bytes().await {
+                    Ok(body) => {
+                        self.last_good
+                            .store(self.current.load(Ordering::Relaxed), Ordering::Relaxed);
+                        return serde_json::from_slice(&body).map_err(|error| {
+                            Error::NotUnderstood {
+                                member: member.name.clone(),
+                                why: error.to_string(),
+                            }
+                        });
+                    }
+                    // The member has failed in the middle of its response.
+                    Err(error) => Err(error),
+                },
+                result => result,
+            };
             let (error, retry_delay, response_time) = match result {
-                Ok(response) if response.status().is_success() => {
-                    let why = |error: reqwest::Error| Error::NotUnderstood {
-                        member: member.name.clone(),
-                        why: error_chain(&error),
-                    };
-                    return response.json().await.map_err(why);
-                }
                 Ok(response) => {
                     has_connected = true;
                     let retry_delay = retry_after(&response);
                     let rejection = read_error_response(response).await;
                     let (is_unknown, is_retryable) =
                         (rejection.is_outcome_unknown(), should_retry(&rejection));
-                    let is_leaderless = rejection.is_leaderless();
+                    let is_members_own = rejection.is_members_own();
                     let error = Error::Refused(rejection);
                     if !is_retryable {
                         // "No leader" does not tell us whether an earlier attempt took effect.
-                        let earlier = unknown_outcome.filter(|_| is_leaderless);
+                        let earlier = unknown_outcome.filter(|_| is_members_own);
                         return Err(earlier.unwrap_or(error));
                     }
                     if is_unknown {
@@ -445,7 +477,8 @@ impl Client {
                 }
                 _ => self.next_member(),
             }
-            let is_unreachable = !has_connected && started.elapsed() >= UNREACHABLE_TIMEOUT;
+            let is_unreachable =
+                !has_connected && untried_members == 0 && started.elapsed() >= UNREACHABLE_TIMEOUT;
             // Stop if there is no time to wait for another response. A timed-out attempt would
             // replace the server's definite error with an unknown outcome.
             if is_unreachable || Instant::now() + retry_delay + response_time >= deadline {
