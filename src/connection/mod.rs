@@ -4,10 +4,12 @@ mod selection;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aegis_updates_api::client::{Client, Endpoint, Settings};
+use aegis_updates_api::member::Consistency;
 use aegis_updates_core::base::address::{host_and_port, redact_url};
 use aegis_updates_host::installation::daemons::DEFAULT_SOCKET;
 
@@ -17,8 +19,10 @@ use crate::orchestrator::{CONTROL_SOCKET_VARIABLE, Error};
 const CONFIG_DIRECTORY: &str = "/etc/aegis-updates";
 /// The timeout of one request. It is longer than a leader election, so a request survives one.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The additional time for each further member. One without a leader needs 2 seconds to say so.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The address and credentials of one member. Any member accepts any request.
+/// The addresses and credentials of one or more members. Any member accepts any request.
 ///
 /// ```
 /// use aegis_updates::orchestrator::{Connection, UpdateOrchestrator};
@@ -38,7 +42,10 @@ enum Target {
         /// Set only once, because plan IDs such as `p-1` also exist in the host's other clusters.
         socket: Arc<OnceLock<PathBuf>>,
     },
-    Member(Settings),
+    Members {
+        settings: Settings,
+        last_good: Arc<AtomicUsize>,
+    },
 }
 
 impl Connection {
@@ -53,18 +60,28 @@ impl Connection {
     /// Returns `malformed_connection` if `url` is not an HTTP or HTTPS URL, if the token is empty or
     /// has invalid characters, or if the certificate is invalid or comes with an `http://` URL.
     pub fn member(url: &str, token: &str, ca_pem: Option<&[u8]>) -> Result<Self, Error> {
-        let malformed = |detail| Error::new("malformed_connection", detail);
-        if !is_member_url(url) {
-            return Err(malformed(format!(
-                "invalid member URL `{}`: expected http://HOST:PORT or https://HOST:PORT, \
-                 without credentials or a query",
-                redact_url(url)
-            )));
-        }
-        if ca_pem.is_some() && !url.starts_with("https://") {
-            return Err(malformed(format!(
-                "{url} would ignore the CA certificate and send the token unencrypted; use https://"
-            )));
+        Self::members([url], token, ca_pem)
+    }
+
+    /// Like [`Self::member`], for several members of one cluster.
+    ///
+    /// Requests go to the first, and move on to the next if a member fails or has no leader. A write
+    /// that is repeated in this way takes effect once.
+    ///
+    /// # Errors
+    ///
+    /// Returns `malformed_connection` as [`Self::member`] does, or if `urls` is empty.
+    pub fn members(
+        urls: impl IntoIterator<Item = impl AsRef<str>>,
+        token: &str,
+        ca_pem: Option<&[u8]>,
+    ) -> Result<Self, Error> {
+        let endpoints = urls
+            .into_iter()
+            .map(|url| endpoint(url.as_ref(), ca_pem.is_some()));
+        let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
+        if endpoints.is_empty() {
+            return Err(malformed("the list of members is empty".to_owned()));
         }
         // A token that was read from a file ends with a newline.
         let token = token.trim();
@@ -73,11 +90,15 @@ impl Connection {
                 "the token is empty or has invalid characters".to_owned(),
             ));
         }
-        let connection = Self(Target::Member(Settings {
+        let settings = Settings {
             token: Some(token.to_owned()),
             authority: ca_pem.map(<[u8]>::to_vec),
-            ..settings_for(Endpoint::Url(url.to_owned()))
-        }));
+            ..settings_for(endpoints)
+        };
+        let connection = Self(Target::Members {
+            settings,
+            last_good: Arc::default(),
+        });
         connection
             .client()
             .map_err(|error| malformed(error.detail))?;
@@ -92,14 +113,46 @@ impl Connection {
     }
 
     pub(crate) fn client(&self) -> Result<Client, Error> {
-        let settings = match &self.0 {
-            Target::Member(settings) => settings.clone(),
+        self.client_with(None)
+    }
+
+    pub(crate) fn client_with(&self, consistency: Option<Consistency>) -> Result<Client, Error> {
+        let (settings, last_good) = match &self.0 {
+            Target::Members {
+                settings,
+                last_good,
+            } => (settings.clone(), last_good.clone()),
             Target::Local { selector, socket } => {
-                settings_for(Endpoint::ControlSocket(find_socket(selector, socket)?))
+                let socket = Endpoint::ControlSocket(find_socket(selector, socket)?);
+                (settings_for(vec![socket]), Arc::default())
             }
         };
-        Ok(Client::new(settings)?)
+        Ok(Client::new(Settings {
+            consistency,
+            ..settings
+        })?
+        .resuming(last_good))
     }
+}
+
+fn malformed(detail: String) -> Error {
+    Error::new("malformed_connection", detail)
+}
+
+fn endpoint(url: &str, has_ca: bool) -> Result<Endpoint, Error> {
+    if !is_member_url(url) {
+        return Err(malformed(format!(
+            "invalid member URL `{}`: expected http://HOST:PORT or https://HOST:PORT, \
+             without credentials or a query",
+            redact_url(url)
+        )));
+    }
+    if has_ca && !url.starts_with("https://") {
+        return Err(malformed(format!(
+            "{url} would ignore the CA certificate and send the token unencrypted; use https://"
+        )));
+    }
+    Ok(Endpoint::Url(url.to_owned()))
 }
 
 /// Returns whether the client can append a route to `url` and print it. Without a host, the route's
@@ -134,10 +187,13 @@ fn find_socket(selector: &Selector, selected: &OnceLock<PathBuf>) -> Result<Path
     Ok(selected.get_or_init(|| socket).clone())
 }
 
-fn settings_for(endpoint: Endpoint) -> Settings {
+fn settings_for(endpoints: Vec<Endpoint>) -> Settings {
     Settings {
-        endpoints: vec![endpoint],
-        timeout: CALL_TIMEOUT,
+        timeout: endpoints
+            .iter()
+            .skip(1)
+            .fold(CALL_TIMEOUT, |total, _| total + FAILOVER_TIMEOUT),
+        endpoints,
         ..Settings::default()
     }
 }
@@ -147,7 +203,7 @@ impl fmt::Debug for Connection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let target: &dyn fmt::Debug = match &self.0 {
             Target::Local { socket, .. } => socket,
-            Target::Member(settings) => &settings.endpoints,
+            Target::Members { settings, .. } => &settings.endpoints,
         };
         f.debug_tuple("Connection").field(target).finish()
     }

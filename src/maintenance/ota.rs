@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plans::{CreatePlan, Execute, PlanRef, PlanResponse, PlanWriteResponse};
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::NodeName;
@@ -153,7 +154,7 @@ impl OtaManager {
     pub(super) fn plan_request(&self, scope: &ActivationScope) -> Result<CreatePlan, Error> {
         let (nodes, scope) = match scope {
             ActivationScope::Cluster => (None, None),
-            ActivationScope::Nodes(names) => (Some(names.clone()), None),
+            ActivationScope::Nodes(names) => (Some(NodeRef::names(names)), None),
             ActivationScope::Named(name) => {
                 let parsed: Result<NodeName, _> = name.parse();
                 let unknown =

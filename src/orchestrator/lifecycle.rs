@@ -1,10 +1,11 @@
 //! Lists, reviews and controls existing plans.
 
 use std::path::Path;
+use std::time::Duration;
 
 use aegis_updates_api::client::PlanQuery;
 use aegis_updates_api::plan::Direction;
-use aegis_updates_api::plans::{Approve, Resume};
+use aegis_updates_api::plans::{Approve, PlanResponse, Resume};
 use aegis_updates_host::trust::keys;
 
 use super::{Error, UpdateOrchestrator, UpdatePlan, wait_for_completion};
@@ -25,6 +26,8 @@ pub struct PlanReport {
     pub approvals_needed: usize,
     /// The text that an approver signs. It includes the losses that the plan accepts.
     pub statement: String,
+    /// How out of date this may be, if it is only a member's local state. `None` if a quorum confirmed it.
+    pub stale: Option<Duration>,
     revision: u64,
 }
 
@@ -65,7 +68,7 @@ impl UpdateOrchestrator {
     pub async fn plan_report(&self, id: &str) -> Result<PlanReport, Error> {
         let client = self.client()?;
         let cluster = client.cluster().await?.cluster;
-        let plan = client.plan(id).await?.plan;
+        let PlanResponse { plan, stale_ms } = client.plan(id).await?;
         let mut findings = Vec::new();
         for node in &plan.nodes {
             let messages = node.detail.iter().chain(&node.data_notes);
@@ -80,6 +83,7 @@ impl UpdateOrchestrator {
             approved_by: plan.approved_by.clone(),
             approvals_needed: plan.approvals_needed,
             statement: plan.approval_statement(&cluster),
+            stale: stale_ms.map(Duration::from_millis),
             revision: plan.revision,
             plan: plan.into(),
         })
@@ -190,13 +194,17 @@ impl UpdateOrchestrator {
         self.start_rollback(&self.client()?, id, None).await
     }
 
-    /// Waits until a plan ends or pauses. The wait continues while the cluster has no quorum.
+    /// Waits until a plan ends or pauses. The wait continues while the cluster has no quorum,
+    /// and, once it has begun, for five minutes while no member responds.
     ///
     /// # Errors
     ///
     /// Returns `plan_failed`, `plan_rolled_back`, `plan_cancelled` or `plan_paused` if the plan does
     /// not complete, and `wrong_status` if it has not started.
     pub async fn wait_for_plan(&self, id: &str) -> Result<(), Error> {
-        wait_for_completion(&self.client()?, id).await
+        let client = self.connection.client()?;
+        // A wrong address or ID must fail at once.
+        client.plan_status(id).await?;
+        wait_for_completion(&client, id).await
     }
 }

@@ -23,8 +23,11 @@
 //! }
 //! ```
 
+mod consensus;
+mod create;
 mod lifecycle;
 mod nodes;
+mod wait;
 
 use std::fmt;
 use std::path::PathBuf;
@@ -32,21 +35,18 @@ use std::time::Duration;
 
 use aegis_updates_api::client;
 use aegis_updates_api::client::{Client, UnreachableCause};
-use aegis_updates_api::plan::{Plan, PlanStatus};
-use aegis_updates_api::plans::{
-    CreatePlan, Execute, PlanRef, PlanResponse, PlanWriteResponse, RollBack,
-};
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::plans::spec::Kind;
-use aegis_updates_core::plans::version;
+use aegis_updates_api::member::Consistency;
+use aegis_updates_api::plan::Plan;
+use aegis_updates_api::plans::{Execute, PlanResponse, PlanWriteResponse, RollBack};
 
+pub use self::consensus::{ClusterStatus, MemberStatus};
 pub use self::lifecycle::{Finding, PlanReport};
+use self::wait::wait_for_completion;
 pub use crate::connection::Connection;
 use crate::connection::Selector;
 
 /// The environment variable that overrides the path of the daemon's control socket.
 pub const CONTROL_SOCKET_VARIABLE: &str = "AEGIS_UPDATES_CONTROL_SOCKET";
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Creates and controls the update plans of one cluster.
 #[derive(Debug, Clone)]
@@ -56,6 +56,10 @@ pub struct UpdateOrchestrator {
     accept_loss: Vec<String>,
     /// Whether to skip the trial run of the binary on a copy of the data.
     skip_rehearsal: bool,
+    canary: u32,
+    soak: Option<Duration>,
+    window: Option<String>,
+    consistency: Option<Consistency>,
 }
 
 /// A node to update.
@@ -127,6 +131,10 @@ impl UpdateOrchestrator {
             connection,
             accept_loss: Vec::new(),
             skip_rehearsal: false,
+            canary: 0,
+            soak: None,
+            window: None,
+            consistency: None,
         }
     }
 
@@ -145,52 +153,12 @@ impl UpdateOrchestrator {
         self
     }
 
-    /// Creates a pending plan that updates `nodes`. Start it with [`Self::execute_plan`].
-    ///
-    /// This blocks the calling thread, but does not panic inside a Tokio runtime.
-    ///
-    /// # Errors
-    ///
-    /// Returns `malformed_sha256`, `malformed_version` or `empty_nodes` without contacting the
-    /// daemon if an argument is invalid. Returns the daemon's error if it rejects the plan, for
-    /// example because the URL is not allowed. Returns `ambiguous_node` if the fields of a
-    /// [`ClusterNode`] match several nodes or contradict each other.
-    pub fn create_plan(
-        &self,
-        version: &str,
-        binary_url: &str,
-        sha256: &str,
-        nodes: Vec<ClusterNode>,
-    ) -> Result<UpdatePlan, Error> {
-        // `pasted` also accepts a whole line of `sha256sum` output.
-        Digest::pasted(sha256)
-            .map_err(|error| Error::new("malformed_sha256", error.to_string()))?;
-        version::parse_requested(version)
-            .map_err(|error| Error::new("malformed_version", error.to_string()))?;
-        if nodes.is_empty() {
-            return Err(Error::new(
-                "empty_nodes",
-                "the list of nodes is empty".to_owned(),
-            ));
-        }
-        let names =
-            self.call_blocking(|client| async move { nodes::resolve(&client, &nodes).await })?;
-        let body = CreatePlan {
-            version: Some(version.to_owned()),
-            binary_url: Some(binary_url.to_owned()),
-            sha256: Some(sha256.to_owned()),
-            nodes: Some(names),
-            accept_loss: self.accept_loss.clone(),
-            skip_rehearsal: self.skip_rehearsal,
-            ..CreatePlan::new(Kind::Update)
-        };
-        let response: PlanWriteResponse =
-            self.call_blocking(|client| async move { client.create_plan(&body).await })?;
-        // The response contains either the whole plan or only its ID.
-        match response.plan {
-            PlanRef::Whole(plan) => Ok((*plan).into()),
-            PlanRef::Named { id } => self.get_plan(&id.to_string()),
-        }
+    /// Makes reads fail with `no_leader` or `quorum_lost` unless a quorum confirms them. By default
+    /// they then return a member's local state, which may be out of date.
+    #[must_use]
+    pub const fn require_quorum(mut self) -> Self {
+        self.consistency = Some(Consistency::Linearizable);
+        self
     }
 
     /// Starts a plan and waits until it completes. Dropping the future does not cancel the plan.
@@ -248,7 +216,7 @@ impl UpdateOrchestrator {
     }
 
     pub(crate) fn client(&self) -> Result<Client, Error> {
-        self.connection.client()
+        self.connection.client_with(self.consistency)
     }
 
     /// Runs one request to completion. It uses a separate thread and runtime, because `block_on`
@@ -274,36 +242,6 @@ impl UpdateOrchestrator {
                 "the request thread panicked".to_owned(),
             ))
         })
-    }
-}
-
-/// Polls a plan until it ends or pauses. Succeeds only if the plan completes.
-async fn wait_for_completion(client: &Client, id: &str) -> Result<(), Error> {
-    loop {
-        let PlanResponse { plan, stale_ms } = client.plan_status(id).await?;
-        let failure = match plan.status {
-            PlanStatus::Completed => return Ok(()),
-            // A member without a leader may have missed the plan's start or resumption.
-            PlanStatus::Pending | PlanStatus::Paused if stale_ms.is_some() => None,
-            PlanStatus::Pending => {
-                let detail = format!("plan {id} has not started; call `execute_plan`");
-                return Err(Error::new("wrong_status", detail));
-            }
-            PlanStatus::InProgress | PlanStatus::RollingBack => None,
-            PlanStatus::Paused if plan.cancelling => None,
-            PlanStatus::Paused => Some("plan_paused"),
-            PlanStatus::Failed => Some("plan_failed"),
-            PlanStatus::RolledBack => Some("plan_rolled_back"),
-            PlanStatus::Cancelled => Some("plan_cancelled"),
-        };
-        if let Some(code) = failure {
-            let detail = plan
-                .detail
-                .as_deref()
-                .unwrap_or("no reason was recorded; see the journal");
-            return Err(Error::new(code, format!("plan {id}: {detail}")));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -106,6 +106,7 @@ kinds! {
         ApiRequest::post("/execute", json!({ "plan_id": "p-1" })).header("if-match", "new")
     );
     MalformedName 400 path("/nodes/..%2F..");
+    AmbiguousNode 400 request(plan_request(json!({ "nodes": [{ "node_id": "Node_1", "name": "Node_2" }] })));
     DuplicateNodes 400 request(plan_request(json!({ "nodes": ["node-1", "node-1"] })));
     TooManyNames 400 request(plan_request(json!({ "nodes": vec!["node-1"; 1_001] })));
     MalformedPlanId 400 path("/status/17");

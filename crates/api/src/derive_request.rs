@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::member::PreviewNode;
+use super::node_ref::NodeRef;
 use super::plan::{Direction, Plan, PlanStatus};
 use super::plans::CreatePlan;
 use super::problem::Problem;
@@ -204,9 +205,8 @@ impl CreatePlan {
     }
 }
 
-fn requested_nodes(plan: &Plan) -> Option<Vec<String>> {
-    let names = plan.asked_nodes.as_ref()?;
-    Some(names.iter().map(ToString::to_string).collect())
+fn requested_nodes(plan: &Plan) -> Option<Vec<NodeRef>> {
+    plan.asked_nodes.as_ref().map(NodeRef::names)
 }
 
 /// Converts strategy flags to the request's `strategy` object, omitting those that are not set.

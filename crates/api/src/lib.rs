@@ -22,6 +22,7 @@ pub mod derive_request;
 pub mod epochs;
 pub mod journal;
 pub mod member;
+pub mod node_ref;
 pub mod nodes;
 pub mod plan;
 pub mod plans;

@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
+use super::node_ref::NodeRef;
 use super::plan::{Direction, Plan, PlanNode, PlanStatus};
 use super::problem::Problem;
 use crate::member;
@@ -62,8 +63,7 @@ pub struct CreatePlan {
     #[serde(default)]
     pub irreversible: bool,
     /// The nodes to act on. Defaults to every node that is registered when the plan is executed.
-    #[schema(value_type = Option<Vec<NodeName>>)]
-    pub nodes: Option<Vec<String>>,
+    pub nodes: Option<Vec<NodeRef>>,
     /// Select the nodes of this scope instead of `nodes`.
     pub scope: Option<NodeName>,
     /// Restrict the selection to nodes that currently have all of these labels.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use aegis_updates_api::client::Error;
 use aegis_updates_api::derive_request::strategy_json;
+use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::nodes::{NodeResponse, Undrain};
 use aegis_updates_api::plan::{Plan, PlanNode, PlanStatus};
 use aegis_updates_api::plans::{CreatePlan, Preview};
@@ -127,7 +128,7 @@ async fn is_drained(session: &Session, node: &str) -> Result<bool, Failure> {
 /// Builds the plan request for a drain.
 pub(crate) fn drain_request(node: &str, duration: Millis, strategy: Value) -> CreatePlan {
     CreatePlan {
-        nodes: Some(vec![node.to_owned()]),
+        nodes: Some(NodeRef::names([node])),
         ttl: Some(duration.to_string()),
         strategy: Some(strategy),
         ..CreatePlan::new(Kind::Drain)

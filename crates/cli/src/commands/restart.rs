@@ -2,6 +2,7 @@
 //! to apply changed settings.
 
 use aegis_updates_api::derive_request::strategy_json;
+use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plans::{CreatePlan, Preview};
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::text::format_names;
@@ -44,7 +45,7 @@ pub async fn restart(session: &Session, args: RestartArgs) -> CommandResult {
     };
     let mut cautions = Vec::new();
     // The server rejects any other number of nodes.
-    if let (Some(id), Some([node])) = (&body.restore_copy, body.nodes.as_deref()) {
+    if let (Some(id), Some([NodeRef::Name(node)])) = (&body.restore_copy, body.nodes.as_deref()) {
         let copy = describe_copy(session, node, id).await?;
         let models = body.accept_loss.join(", ");
         cautions.push(format!(

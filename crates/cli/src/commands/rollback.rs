@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use aegis_updates_api::client::Error;
+use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{
     CreatePlan, Execute, PlanRef, PlanResponse, PlanWriteResponse, Preview, Restorable, RollBack,
@@ -402,7 +403,7 @@ async fn preview_restart(
     /// A slow host must not delay a rollback.
     const PREVIEW_TIMEOUT: Duration = Duration::from_secs(2);
     let body = CreatePlan {
-        nodes: Some(update.back.iter().map(NodeName::to_string).collect()),
+        nodes: Some(NodeRef::names(&update.back)),
         strategy: Some(serde_json::json!({ "hard_fork": hard_fork })),
         ..CreatePlan::new(Kind::Restart)
     };

@@ -1,5 +1,6 @@
 //! The flags that select the nodes to update or restart: `--nodes`, `--scope` and `--labels`.
 
+use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plans::CreatePlan;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::fleet::label::Label;
@@ -23,7 +24,7 @@ impl NodeSelector {
     /// Returns a plan request for the selected nodes, with defaults for everything else.
     pub(crate) fn into_request(self, kind: Kind) -> CreatePlan {
         CreatePlan {
-            nodes: self.nodes,
+            nodes: self.nodes.map(NodeRef::names),
             scope: self.scope,
             labels: self.labels,
             ..CreatePlan::new(kind)

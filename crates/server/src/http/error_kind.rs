@@ -114,6 +114,8 @@ kinds! {
         "use the value of the plan's ETag header",
     MalformedName BAD_REQUEST "malformed_name"
         "use 1 to 63 lowercase letters, digits and hyphens, not starting with a hyphen",
+    AmbiguousNode BAD_REQUEST "ambiguous_node"
+        "name the node as `aegis-updates status` does",
     DuplicateNodes BAD_REQUEST "duplicate_nodes"
         "list each node only once",
     TooManyNames BAD_REQUEST "too_many_names"

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plans::CreatePlan;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::base::limits::HARD_FORK_UNREACHABLE_AFTER;
+use aegis_updates_core::base::limits::{HARD_FORK_UNREACHABLE_AFTER, NODES_MAX};
 use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::base::version::Cluster;
 use aegis_updates_core::plans::balancer_waits;
@@ -199,9 +200,10 @@ async fn select_nodes(
     call: &Call,
     body: &CreatePlan,
 ) -> Result<Option<BTreeSet<NodeName>>, Problem> {
-    let selected_nodes = match &body.scope {
-        Some(scope) => Some(scope_nodes(&call.read().await?.state, scope)?),
-        None => body.nodes.as_deref().map(parse_node_names).transpose()?,
+    let selected_nodes = match (&body.scope, &body.nodes) {
+        (Some(scope), _) => Some(scope_nodes(&call.read().await?.state, scope)?),
+        (None, Some(nodes)) => Some(listed_nodes(&call.read().await?.state, nodes)?),
+        (None, None) => None,
     };
     if body.labels.is_empty() {
         return Ok(selected_nodes);
@@ -233,5 +235,34 @@ fn scope_nodes(state: &State, scope: &NodeName) -> Result<BTreeSet<NodeName>, Pr
     let unknown = || Refusal::UnknownScope {
         scope: scope.clone(),
     };
-    Ok(stored_scope.ok_or_else(unknown)?.nodes.clone())
+    let mut nodes = stored_scope.ok_or_else(unknown)?.nodes.clone();
+    nodes.retain(|name| state.nodes.contains_key(name));
+    if nodes.is_empty() {
+        let remedy = format!(
+            "every node of this scope was removed; run `aegis-updates scope set {scope} --nodes NODE` with its approvers and policy"
+        );
+        return Err(Problem::from(Refusal::EmptyNodes).help(remedy));
+    }
+    Ok(nodes)
+}
+
+fn listed_nodes(state: &State, nodes: &[NodeRef]) -> Result<BTreeSet<NodeName>, Problem> {
+    let known = Vec::from_iter(
+        state
+            .nodes
+            .values()
+            .map(|it| (it.name.as_str(), it.address.as_str())),
+    );
+    let mut names = Vec::new();
+    for node in nodes {
+        names.push(match node {
+            NodeRef::Name(name) => name.clone(),
+            // Such a list is rejected below, and would be slow to match.
+            NodeRef::Described(_) if nodes.len() > NODES_MAX => String::new(),
+            NodeRef::Described(node) => node
+                .find(&known)
+                .map_err(|why| Kind::AmbiguousNode.problem(why.to_string()))?,
+        });
+    }
+    parse_node_names(&names)
 }

@@ -7,6 +7,7 @@
 use aegis_updates_api::derive_request::{
     Obstacle, check_can_continue, check_can_supersede, find_obstacles, other_conflict,
 };
+use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plan::Plan;
 use aegis_updates_api::plans::{CreatePlan, Drain, PlanWriteResponse};
 use aegis_updates_core::base::ids::PlanId;
@@ -38,7 +39,7 @@ routes! {
 
 async fn drain(call: Call, Drain { ttl, strategy }: Drain) -> Result<StartedPlan, Problem> {
     let body = CreatePlan {
-        nodes: Some(vec![call.node()?.to_string()]),
+        nodes: Some(NodeRef::names([call.node()?])),
         ttl: Some(ttl),
         strategy,
         ..CreatePlan::new(spec::Kind::Drain)
