@@ -4,6 +4,7 @@
 //! compatible with. The tests here check that the compiled copies match them.
 
 mod binary;
+mod failover;
 mod lifecycle;
 mod live_cluster;
 mod maintenance;

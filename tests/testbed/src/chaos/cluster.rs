@@ -1,5 +1,7 @@
 //! Runs the chaos harness step by step, with the faults that the caller chooses.
 
+mod access;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +28,7 @@ use super::harness::helpers::admin_call;
 use super::harness::member::Life;
 use super::harness::round;
 use super::harness::round_config::{RoundConfig, add_release};
-use super::{Behaviour, Direction, Error, NodeName, PlanId, Record, Status};
+use super::{Behaviour, Direction, Error, Fact, NodeName, PlanId, Record, Status};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -41,7 +43,8 @@ pub struct Cluster {
     /// The blocked directions, as `(from, to)` member IDs.
     cuts: BTreeSet<(u64, u64)>,
     killed: BTreeSet<NodeName>,
-    plans: BTreeSet<PlanId>,
+    token: String,
+    strategy: Strategy,
     release_count: u64,
     violations: Vec<String>,
     timeout: Duration,
@@ -55,6 +58,7 @@ impl Cluster {
             return Err(Error::MemberCount(members));
         }
         let mut config = RoundConfig::calm(members);
+        config.serves_api = true;
         config.grace_ms = QUORUM_LOSS_GRACE.0;
         config.strategy = Strategy {
             max_unavailable: 1,
@@ -74,15 +78,17 @@ impl Cluster {
         }
         let cluster = Self {
             database_ticks: tokio::spawn(round::tick_databases(harness.clone())),
+            strategy: harness.config.strategy.clone(),
             harness,
             hosts,
             cuts: BTreeSet::new(),
             killed: BTreeSet::new(),
-            plans: BTreeSet::new(),
+            token: aegis_updates_api::random::hexadecimal::<32>(),
             release_count: 0,
             violations: Vec::new(),
             timeout: TIMEOUT_DEFAULT,
         };
+        cluster.create_token().await?;
         cluster.settle().await?;
         Ok(cluster)
     }
@@ -90,6 +96,11 @@ impl Cluster {
     /// Sets how long each later wait may take. The default is 60 seconds.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.timeout = timeout;
+    }
+
+    /// Sets the strategy of later calls of [`Self::roll`]. `Strategy::default()` is that of the product.
+    pub fn set_strategy(&mut self, strategy: Strategy) {
+        self.strategy = strategy;
     }
 
     /// Returns the names of all nodes, including those whose daemon is dead.
@@ -120,7 +131,7 @@ impl Cluster {
             release: Some(self.publish(behaviour)),
             drain_ms: None,
             nodes: None,
-            strategy: self.harness.config.strategy.clone(),
+            strategy: self.strategy.clone(),
             data: Default::default(),
             kept_waits: Default::default(),
         };
@@ -130,7 +141,6 @@ impl Cluster {
             unreachable!("`CreatePlan` replies with a plan");
         };
         history.record_write(plan, began_ns, true, OpKind::Created("Pending"));
-        self.plans.insert(plan);
         let execute = Command::ExecutePlan(ExecutePlan {
             plan,
             revision: None,
@@ -275,7 +285,8 @@ impl Cluster {
         Ok(leader.map(|host| host.name.clone()))
     }
 
-    fn publish(&mut self, behaviour: Behaviour) -> Release {
+    /// Creates the next release without rolling it, for a plan that a client of the API creates.
+    pub fn publish(&mut self, behaviour: Behaviour) -> Release {
         self.release_count += 1;
         let mut random = self.harness.random();
         self.harness.fleet.with(|hosts| {
@@ -339,7 +350,9 @@ impl Cluster {
 
     /// Waits until the plan stops or has updated `wanted` nodes. Returns its status and that count.
     async fn follow(&self, id: PlanId, wanted: Option<usize>) -> Result<(Status, usize), Error> {
-        if !self.plans.contains(&id) {
+        let is_creation =
+            |it: &Record| matches!(it.fact, Fact::PlanCreated { plan, .. } if plan == id);
+        if !self.journal().iter().any(is_creation) {
             return Err(Error::UnknownPlan(id));
         }
         // After a kill, the running members can be behind what the caller has already seen.
@@ -355,7 +368,10 @@ impl Cluster {
                 let updated = nodes
                     .filter(|(_, node)| node.status == progress::Status::Updated)
                     .count();
-                let is_running = matches!(plan.status, Status::InProgress | Status::RollingBack);
+                let is_running = matches!(
+                    plan.status,
+                    Status::Pending | Status::InProgress | Status::RollingBack
+                );
                 if !is_running || wanted.is_some_and(|wanted| updated >= wanted) {
                     return Ok((plan.status.clone(), updated));
                 }

@@ -15,7 +15,7 @@ pub enum Error {
     Start(tokio::task::JoinError),
     #[error("the cluster has no node {0}; `nodes` lists the names")]
     UnknownNode(NodeName),
-    #[error("the cluster has no plan {0}; use the ID that `roll` returned")]
+    #[error("the cluster has no plan {0}")]
     UnknownPlan(PlanId),
     #[error("a partition needs at least one node on each side")]
     EmptySide,

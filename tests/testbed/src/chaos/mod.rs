@@ -14,6 +14,8 @@ pub use aegis_updates_core::base::ids::{NodeName, PlanId};
 pub use aegis_updates_core::journal::fact::Fact;
 pub use aegis_updates_core::journal::record::Record;
 pub use aegis_updates_core::plans::plan::{Direction, Status};
+pub use aegis_updates_core::plans::spec::Release;
+pub use aegis_updates_core::plans::strategy::Strategy;
 pub use aegis_updates_core::state_machine::refusal::Refusal;
 
 #[cfg(not(feature = "replay"))]

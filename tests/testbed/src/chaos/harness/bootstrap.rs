@@ -82,11 +82,14 @@ impl ChaosCluster {
             observe_only: false,
             settings: Settings {
                 quorum_loss_grace_ms: self.config.grace_ms,
-                url_allow: vec!["https://".to_owned()],
+                url_allow: vec!["https://".to_owned(), "upload://".to_owned()],
                 ..Settings::default()
             },
             token: None,
-            version: None,
+            version: self
+                .config
+                .serves_api
+                .then_some(Supported::THIS_BUILD.newest),
         }
     }
 
@@ -190,7 +193,12 @@ impl ChaosCluster {
         credentials: Credentials,
         authority: Option<Authority>,
     ) {
+        let api = match self.config.serves_api {
+            true => Some(free_address(100 + id.0).await),
+            false => None,
+        };
         let member_host = Arc::new(MemberHost {
+            api,
             name: name.clone(),
             id,
             address,

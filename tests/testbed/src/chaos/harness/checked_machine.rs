@@ -52,6 +52,8 @@ pub struct CheckedMachine {
 
 /// Checks the entries that the members of one round apply, and collects violations.
 pub struct LogChecker {
+    /// Whether each plan has its own strategy, instead of that of the round.
+    pub follows_plans: bool,
     state: Mutex<CheckerState>,
     /// The model database hosts, which need to know when a node is removed.
     fleet: Arc<Fleet>,
@@ -137,6 +139,7 @@ impl LogChecker {
             coverage,
             trace: Mutex::default(),
             lineage: None,
+            follows_plans: false,
         }
     }
 
@@ -199,6 +202,15 @@ impl LogChecker {
             at_most_once::check_generations_increase(&mut checker_state.generations, generations)
         {
             checker_state.violations.push(format!("I8: {detail}"));
+        }
+        let plans = state.active_plans().filter(|_| self.follows_plans);
+        if let Some(plan) = plans.max_by_key(|it| it.strategy.max_unavailable) {
+            checker_state
+                .journal_state
+                .strategy
+                .clone_from(&plan.strategy);
+            self.fleet
+                .with(|hosts| hosts.max_unavailable = plan.strategy.max_unavailable as usize);
         }
         checker_state.journal.extend_from_slice(facts);
         for record in facts {

@@ -90,6 +90,7 @@ impl ChaosCluster {
         ));
         let mut log_checker =
             LogChecker::new(config.strategy.clone(), fleet.clone(), coverage.clone());
+        log_checker.follows_plans = config.serves_api;
         if config.may_fork {
             log_checker.allow_forks();
         }

@@ -42,6 +42,7 @@ pub struct MemberHost {
     pub name: NodeName,
     pub id: MemberId,
     pub address: SocketAddr,
+    pub api: Option<SocketAddr>,
     pub dir: TempDir,
     pub credentials: Credentials,
     /// The CA with its private key. Only the founder starts with it.
@@ -120,6 +121,10 @@ pub async fn open(
     let member_service = MemberService::new(replica.clone(), identity, keys, Arc::new(StubHost));
     let member_service = Arc::new(member_service);
     assert!(service_cell.set(member_service.clone()).is_ok());
+    #[cfg(not(feature = "replay"))]
+    if let Some(address) = member_host.api {
+        super::http_api::start(address, member_service.clone(), world.clone()).await;
+    }
     // These tasks run until the runtime shuts down.
     let (stop, stopped) = watch::channel(false);
     tokio::spawn(reconciler::run(
@@ -138,8 +143,8 @@ pub async fn open(
         member_service.clone(),
         stopped.clone(),
     ));
-    // Only restore rounds take state snapshots, which they need to prune the journal.
-    if world.config.may_fork {
+    // Restore rounds need state snapshots to prune the journal.
+    if world.config.may_fork || world.config.serves_api {
         tokio::spawn(snapshots::run_approvals(
             member_service.clone(),
             stopped.clone(),

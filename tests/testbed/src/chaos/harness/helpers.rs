@@ -7,6 +7,7 @@ use aegis_updates_core::access::principal::{Principal, Role};
 use aegis_updates_core::access::token::Permission;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::state_machine::commands::{Command, CreateToken};
+use aegis_updates_host::binary::fetch::upload::Upload;
 use aegis_updates_raft::member::Timing;
 use aegis_updates_server::control::member_service::LocalHost;
 use aegis_updates_server::control::peers::wire::{HostCheck, HostCheckRequest};
@@ -37,6 +38,19 @@ impl LocalHost for StubHost {
                 artifact: Some(Ok(Some(1))),
                 ..HostCheck::default()
             }
+        })
+    }
+
+    /// Verifies the upload, and discards it.
+    fn store_artifact(
+        &self,
+        sha256: Digest,
+        upload: Upload,
+    ) -> BoxFuture<'_, anyhow::Result<Digest>> {
+        Box::pin(async move {
+            let directory = tempfile::tempdir()?;
+            upload.store(directory.path(), &sha256).await?;
+            Ok(sha256)
         })
     }
 

@@ -21,6 +21,7 @@ pub struct History {
 
 #[derive(Default)]
 struct Records {
+    is_incomplete: bool,
     /// Every successful read and write, with its log index.
     requests: Vec<IndexedRequest>,
     reads: Vec<Read>,
@@ -86,6 +87,11 @@ impl History {
         self.records.lock().unwrap().writes.push((plan, op));
     }
 
+    /// Notes a write that is not recorded. No order of the recorded ones then has to explain a plan.
+    pub fn mark_incomplete(&self) {
+        self.records.lock().unwrap().is_incomplete = true;
+    }
+
     pub fn record_token(&self, name: String, outcome: WriteOutcome) {
         self.records.lock().unwrap().tokens.insert(name, outcome);
     }
@@ -106,8 +112,10 @@ impl History {
             real_time_order::check(&records.requests),
         );
         for plan in records.plans() {
-            let result = linearizability::check(&records.history_of(plan));
-            record_result("I13", result.map_err(|detail| format!("{plan}: {detail}")));
+            if !records.is_incomplete {
+                let result = linearizability::check(&records.history_of(plan));
+                record_result("I13", result.map_err(|detail| format!("{plan}: {detail}")));
+            }
             if !state.plans.contains_key(&plan) {
                 record_result(
                     "I12",

@@ -17,6 +17,8 @@ pub mod daemon;
 pub mod faults;
 pub mod helpers;
 pub mod history;
+#[cfg(not(feature = "replay"))]
+mod http_api;
 pub mod idempotent_writes;
 #[cfg(not(feature = "replay"))]
 pub mod member;

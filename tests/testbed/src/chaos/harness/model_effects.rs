@@ -26,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::model_hosts::{Fleet, Hosts};
 use crate::simulation::random::Random;
+use crate::simulation::world::host::{Behaviour, Release};
 
 /// The actions of the daemon on the host `name`.
 pub struct ModelEffects {
@@ -157,6 +158,18 @@ impl ModelEffects {
             if now_ms() < hosts.origin_down_until_ms {
                 let message = "the origin does not answer";
                 return Err(Failure::new(FailureKind::Transient, message));
+            }
+            // A release that only the HTTP API has named is healthy.
+            if let Effect::Stage { target, .. } = effect {
+                hosts
+                    .releases
+                    .entry(target.digest)
+                    .or_insert_with(|| Release {
+                        binary: target.clone(),
+                        data_format: 0,
+                        default_behaviour: Behaviour::Good,
+                        overrides: Default::default(),
+                    });
             }
             apply_effect(hosts, &self.name, effect)
         })

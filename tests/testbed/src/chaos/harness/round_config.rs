@@ -27,6 +27,8 @@ pub struct RoundConfig {
     pub calm: bool,
     /// Whether the round restores enough members that their histories can differ.
     pub may_fork: bool,
+    /// Whether the members serve the HTTP API, through which any release and strategy can arrive.
+    pub serves_api: bool,
     pub fault_phase_ms: u64,
     pub clients: u64,
     /// The minimum and maximum delay between two requests of a client, in milliseconds.
@@ -42,6 +44,7 @@ impl RoundConfig {
             grace_ms: 5_000,
             calm: false,
             may_fork: false,
+            serves_api: false,
             fault_phase_ms: 12_000,
             clients: 5,
             pause_ms: (10, 80),
