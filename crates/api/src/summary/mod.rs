@@ -146,6 +146,8 @@ pub struct SummaryInputs {
 impl Summary {
     pub fn new(state_read: &StateRead, mut inputs: SummaryInputs) -> Self {
         let state = &*state_read.state;
+        // A member that the leader has not added yet knows no voters, so it cannot miss a quorum.
+        inputs.has_leader |= state.nodes.is_empty() && inputs.peer_error.is_none();
         if !inputs.has_leader {
             let unreachable = verdict::voters(state, &inputs).filter(|(_, reachable)| !reachable);
             let unreachable: Vec<&str> = unreachable.map(|(name, _)| name).collect();

@@ -98,6 +98,10 @@ pub(super) fn headline(
                 .count();
             format!("{reachable} of {count} voters are reachable; the databases are not affected")
         }
+        Verdict::Starting if count == 0 => {
+            "this member has no cluster state yet. The leader adds it once no node is being updated; \
+             check the status on another member".to_owned()
+        }
         Verdict::Starting if reachable == count => {
             let why = settling_node(inputs)
                 .map_or("the cluster's membership is changing", |wait| {

@@ -283,7 +283,7 @@ fn status_is_not_ok_before_the_cluster_is_formed() {
         cluster: "c".to_owned(),
         hosts: BTreeMap::new(),
         waits: Vec::new(),
-        has_leader: true,
+        has_leader: false,
         peer_error: None,
         wall_ms: 0,
     };
