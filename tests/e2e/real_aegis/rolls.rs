@@ -239,7 +239,7 @@ async fn cluster_with_users_is_checked_and_needs_no_listener() {
         &["checked on every node", CARRIED, "log in again"],
     );
     assert!(rolled.stdout.split(|it| *it == b'\n').count() <= 15);
-    let shown = run_cli(&aegis.cluster, "n1", &["plan", "show", "p-1"]).await;
+    let shown = run_cli(&aegis.cluster, "n1", &["plan", "show", "p-2"]).await;
     assert_output(&shown, 0, &["to carry across", WILL_CONVERT]);
     for standing in ["replicates nothing", "login sessions"] {
         assert!(!format!("{rolled:?}").contains(standing), "{rolled:?}");

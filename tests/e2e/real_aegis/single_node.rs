@@ -74,7 +74,11 @@ async fn release_that_blanks_values_is_refused(node: &Node, binary: &[u8]) {
 
 async fn good_release_needs_no_flag(node: &Node, binary: &[u8], expected: &Expected) {
     let unclaimed = format!("because no model claims them: {UNCLAIMED_FILE}");
-    let notes = [CARRIED_ALL, "a restart forgets: streams", &unclaimed];
+    let notes = [
+        CARRIED_ALL,
+        "a restart forgets: old versions of secrets, streams",
+        &unclaimed,
+    ];
     assert_output(&node.roll("good", binary, "").await, 0, &notes);
     expected.assert_kept(node, "after the roll").await;
     assert_output(
