@@ -109,7 +109,7 @@ on 1 aegis-updates status
 [ ! -e "$LAB/failed" ] || sed 's/^/request failed: /' "$LAB/failed"
 within 10 compare_rows || compare_rows || fail 'the rows differ'
 [ ! -e "$LAB/failed" ] || fail 'requests failed'
-grep -q 'replicated writes* replayed' "$LAB/roll" || fail 'no write was replicated to a restarting node'
+grep -qE 'replicated writes? replayed' "$LAB/roll" || fail 'no write was replicated to a restarting node'
 for host in $HOSTS; do [ "$(request "$host" health | jq -r .version)" = "$version" ] || fail "db$host does not run $version"; done
 within 10 is_ok || fail 'the status is not OK'
 echo "every node holds the same $(wc -l < "$LAB/expected") rows, and the status is OK"
