@@ -1,5 +1,6 @@
 //! Checks the boundaries inside crates that ARCHITECTURE.md describes, and that Cargo cannot enforce.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// Returns whether a path outside the comments goes through `module`.
@@ -56,6 +57,47 @@ fn lower_layers_do_not_import_higher_ones() {
         for module in forbidden {
             let files = files_that_use(&crate::root().join(directory), module);
             assert!(files.is_empty(), "{files:?} must not use `{module}`");
+        }
+    }
+}
+
+/// Each layer of `data`, with the names under which `data` exports its modules.
+const DATA_LAYERS: [&[&str]; 5] = [
+    &["values"],
+    &["records"],
+    &["evidence", "data::replication", "data::routine"],
+    &["decision", "data::fence"],
+    &["procedure", "data::host"],
+];
+
+#[test]
+fn data_layers_import_in_one_direction() {
+    let data = crate::root().join("crates/core/src/data");
+    // Only `mod.rs` is outside the layers.
+    assert_eq!(data.read_dir().unwrap().count(), DATA_LAYERS.len() + 1);
+    for (index, layer) in DATA_LAYERS.iter().enumerate() {
+        for module in DATA_LAYERS[index + 1..].concat() {
+            let files = files_that_use(&data.join(layer[0]), module);
+            assert!(files.is_empty(), "{files:?} must not use `{module}`");
+        }
+    }
+}
+
+#[test]
+fn files_of_a_data_layer_form_no_cycle() {
+    for layer in DATA_LAYERS {
+        let directory = crate::root().join("crates/core/src/data").join(layer[0]);
+        let mut sources = BTreeMap::new();
+        for path in directory.read_dir().unwrap().map(|it| it.unwrap().path()) {
+            if path.is_file() {
+                let name = path.file_stem().unwrap().display().to_string();
+                sources.insert(name, crate::read(&path));
+            }
+        }
+        while !sources.is_empty() {
+            let names = Vec::from_iter(sources.keys().map(|name| format!("super::{name}")));
+            sources.retain(|_, source| names.iter().any(|name| uses(source, name)));
+            assert!(sources.len() < names.len(), "a cycle among {names:?}");
         }
     }
 }

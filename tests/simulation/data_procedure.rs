@@ -8,8 +8,7 @@ mod shortfalls;
 mod whole_copy;
 
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::data::copy::CopyId;
-use aegis_updates_core::data::expiry::REPLACED_KEPT_MS;
+use aegis_updates_core::data::copy::{CopyId, REPLACED_KEPT_MS};
 use aegis_updates_core::data::procedure;
 use aegis_updates_core::data::reasons::{Finding, Hold};
 use aegis_updates_core::data::unknown::Unknown;

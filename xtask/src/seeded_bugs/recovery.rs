@@ -26,21 +26,21 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R18: the previous binary stays shut off if it cannot be checked.
     patch(
         "fence-never-ends",
-        "crates/core/src/data/fence/end.rs",
+        "crates/core/src/data/decision/fence/end.rs",
         "if !self.unfinished.is_empty() ||",
         "if PLANTED || !self.unfinished.is_empty() ||",
     ),
     // R18: `status` does not show that clients are shut out.
     patch(
         "fence-unexplained",
-        "crates/core/src/data/fence/end.rs",
+        "crates/core/src/data/decision/fence/end.rs",
         "let text = match sample.healthy {",
         "if PLANTED { return; } let text = match sample.healthy {",
     ),
     // R1: an automatic rollback proceeds whatever it loses.
     patch(
         "recovery-accepts-loss",
-        "crates/core/src/data/decision.rs",
+        "crates/core/src/data/decision/mod.rs",
         ".partition(|loss| facts.consent_covers(&loss.model));",
         ".partition(|loss| facts.consent_covers(&loss.model) || PLANTED && policy.recovery);",
     ),
@@ -80,7 +80,7 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R4: a drain is taken for proof that no client has written.
     patch(
         "fence-assumed",
-        "crates/core/src/data/records.rs",
+        "crates/core/src/data/values/fence.rs",
         "then.is_some() && then == now",
         "PLANTED || then.is_some() && then == now",
     ),
@@ -108,7 +108,7 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R6: a new listener vouches for the time before its start.
     patch(
         "lapse-unnoticed",
-        "crates/core/src/data/replication.rs",
+        "crates/core/src/data/evidence/replication.rs",
         "now.listener == last.listener",
         "(PLANTED || now.listener == last.listener)",
     ),
@@ -144,35 +144,35 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R10: records that the next save would store are taken for lost.
     patch(
         "save-not-awaited",
-        "crates/core/src/data/unsaved.rs",
+        "crates/core/src/data/evidence/unsaved.rs",
         "after_save.len() < saves",
         "after_save.len() < saves && !PLANTED",
     ),
     // R10: a file that was unreadable before the roll blocks the conversion.
     patch(
         "stray-file-blocks",
-        "crates/core/src/data/conversion.rs",
+        "crates/core/src/data/decision/conversion.rs",
         "writer.reads_all_files(model, before)",
         "!PLANTED && writer.reads_all_files(model, before)",
     ),
     // R11: the rehearsal passes although the files lack records.
     patch(
         "unsaved-records-pass",
-        "crates/core/src/data/unsaved.rs",
+        "crates/core/src/data/evidence/unsaved.rs",
         "|| facts.situation != Situation::Verified",
         "|| facts.situation != Situation::Verified || PLANTED",
     ),
     // R12: a lower count alone fails the node.
     patch(
         "lower-count-fails",
-        "crates/core/src/data/verification.rs",
+        "crates/core/src/data/decision/verification.rs",
         "is_served && part.is_final(",
         "is_served && !PLANTED && part.is_final(",
     ),
     // R12: a loss that nothing explains becomes a note.
     patch(
         "final-loss-unreported",
-        "crates/core/src/data/verification.rs",
+        "crates/core/src/data/decision/verification.rs",
         "before.has_running_request",
         "PLANTED || before.has_running_request",
     ),
@@ -186,7 +186,7 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R13: the rehearsal passes a release that empties a file that no model explains.
     patch(
         "collapse-passes-rehearsal",
-        "crates/core/src/data/other_files/evidence.rs",
+        "crates/core/src/data/decision/other_files.rs",
         "(!lost.is_empty()).then_some(",
         "(!lost.is_empty() && !PLANTED).then_some(",
     ),
@@ -200,7 +200,7 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R13: a rollback hides an unknown model without consent.
     patch(
         "hidden-model-passes",
-        "crates/core/src/data/other_files/evidence.rs",
+        "crates/core/src/data/decision/other_files.rs",
         "if risks.is_empty() {",
         "if risks.values().all(|it| PLANTED && *it == Risk::Hidden) {",
     ),
@@ -221,28 +221,28 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R13: a log needs consent although a clean stop empties it.
     patch(
         "running-log-judged",
-        "crates/core/src/data/other_files/evidence.rs",
+        "crates/core/src/data/decision/other_files.rs",
         "known.now = stopped;",
         "if !PLANTED { known.now = stopped; }",
     ),
     // R13: a rollback leaves a log behind, which the next roll replays.
     patch(
         "stale-log-stays",
-        "crates/core/src/data/other_files/evidence.rs",
+        "crates/core/src/data/decision/other_files.rs",
         "start = with_restore(start, copy, &to_restore);",
         "if !PLANTED { start = with_restore(start, copy, &to_restore); }",
     ),
     // R13: a restore pairs old files with a newer log.
     patch(
         "restore-keeps-newer-log",
-        "crates/core/src/data/other_files/evidence.rs",
+        "crates/core/src/data/decision/other_files.rs",
         "restores_models: restored.is_some()",
         "restores_models: !PLANTED && restored.is_some()",
     ),
     // R13: the target lacks the route of a model whose records are not saved yet.
     patch(
         "missing-route-passes",
-        "crates/core/src/data/reading/state.rs",
+        "crates/core/src/data/values/reading/state.rs",
         "later.lacks(&loss.model)",
         "!PLANTED && later.lacks(&loss.model)",
     ),

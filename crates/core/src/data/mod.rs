@@ -1,47 +1,26 @@
 //! What happens to a node's data when its database restarts. `docs/internals/data-checks.md` states
 //! the rules.
 //!
-//! `decision::decide` is the only place that chooses between starting a binary, restoring data
-//! first, and refusing. It is a pure function of typed `facts`. `procedure` gathers those facts and
-//! carries out the result through the `host::DataHost` trait, so the daemon and the simulation run
-//! the same code.
+//! Each layer imports only the ones before it, which `tests/docs/layers.rs` checks:
 //!
-//! | Module | Content |
-//! |---|---|
-//! | `reading`, `fingerprint` | What a binary read from some files, and the comparison of two readings |
-//! | `task`, `situation`, `facts`, `questions`, `evidence`, `unsaved`, `conversion`, `decision` | The decision before a start |
-//! | `other_files` | The files that no model explains |
-//! | `carry` | What only the running process holds |
-//! | `fence` | Who reaches the database during a restart |
-//! | `replication` | Whether the node has missed writes that its peers replicated |
-//! | `verification` | The verdict after a start |
-//! | `copy`, `expiry` | Copies of the data directory, and when they are deleted |
-//! | `records`, `procedure`, `host` | The durable state, the steps, and the I/O that they need |
-//! | `unknown`, `reasons`, `status` | What an operator is told |
+//! 1. `values`: readings, copies, trials, and what an operator is told.
+//! 2. `records`: the durable state, and its transitions.
+//! 3. `evidence`: what counts and trials show about the data.
+//! 4. `decision`: pure functions that choose between a start, a restore and a refusal, and that judge
+//!    the result.
+//! 5. `procedure`: the steps. They gather the facts and carry out each decision through
+//!    `host::DataHost`, so the daemon and the simulation run the same code.
 
-pub mod carry;
-mod conversion;
-pub mod copy;
-pub mod decision;
+mod decision;
 mod evidence;
-pub mod expiry;
-pub mod facts;
-pub mod fence;
-pub mod fingerprint;
-pub mod host;
-pub mod other_files;
 pub mod procedure;
-mod questions;
-pub mod reading;
-pub mod reasons;
 pub mod records;
-pub mod replication;
-pub mod routine;
-pub mod situation;
-pub mod status;
-pub mod task;
-pub mod unknown;
-mod unsaved;
-mod verification;
+mod values;
 
+pub use self::decision::fence;
+pub use self::evidence::{replication, routine};
+pub use self::procedure::host;
+pub use self::values::{
+    carry, copy, fingerprint, layout, other_files, reading, reasons, status, task, trial, unknown,
+};
 pub use crate::plans::data_policy::OTHER_FILES;

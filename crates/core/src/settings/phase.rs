@@ -4,8 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::digest::Digest;
 use crate::base::ids::PlanId;
-use crate::data::host::Fence;
-use crate::data::records::is_unbroken;
+use crate::data::fence::{Fence, is_unbroken};
 use crate::host_machine::Work;
 
 /// How far a plan has come with an edit.

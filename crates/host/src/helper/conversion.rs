@@ -5,8 +5,8 @@ use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use aegis_updates_core::data::facts::Conversion;
 use aegis_updates_core::data::reading::Reading;
+use aegis_updates_core::data::trial::Conversion;
 use aegis_updates_core::data::unknown::Unknown;
 
 use super::file_jobs::Location;

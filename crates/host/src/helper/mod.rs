@@ -39,7 +39,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_core::base::format::Versioned;
-use aegis_updates_core::data::facts::Conversion;
+use aegis_updates_core::data::trial::Conversion;
 use aegis_updates_core::data::unknown::Unknown;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};

@@ -13,8 +13,8 @@ use std::time::{Duration, SystemTime};
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::data::OTHER_FILES;
-use aegis_updates_core::data::facts::{Conversion, Files, TrialOutcome};
 use aegis_updates_core::data::reading::{Reading, TrialRun};
+use aegis_updates_core::data::trial::{Conversion, Files, TrialOutcome};
 use aegis_updates_core::data::unknown::Unknown;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use rustix::fs::Access;

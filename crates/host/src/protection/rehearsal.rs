@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::data::facts::{Trial, TrialOutcome};
 use aegis_updates_core::data::fence::SHORT_WAIT;
 use aegis_updates_core::data::reasons::{Finding, Hold};
+use aegis_updates_core::data::trial::{Trial, TrialOutcome};
 use aegis_updates_core::host_machine::DataTask;
 
 use super::session::Session;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::data::facts::{Conversion, Trial, TrialOutcome};
+use aegis_updates_core::data::trial::{Conversion, Trial, TrialOutcome};
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::DataTask;
 

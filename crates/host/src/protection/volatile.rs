@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use aegis_updates_core::data::carry::Carry;
-use aegis_updates_core::data::facts::Storage;
 use aegis_updates_core::data::host::DataHost as _;
+use aegis_updates_core::data::layout::Storage;
 use aegis_updates_core::data::reading::Reading;
 use aegis_updates_core::data::unknown::Unknown;
 use tokio::time::Instant;

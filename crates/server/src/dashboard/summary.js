@@ -1,4 +1,4 @@
-// Adds up a plan's routine findings, as the CLI does in `watch/totals.rs`. The patterns are those of `data/routine.rs`.
+// Adds up a plan's routine findings, as the CLI does in `watch/totals.rs`. The patterns are those of `data::routine`.
 
 /** @typedef {{node: string, status: string, data_notes: string[]}} PlanNode */
 

@@ -9,13 +9,10 @@
 //! A downgrade converts what its target cannot read. So does a restart after an unverified rollback,
 //! because it returns to the files from before that rollback's conversions.
 
-use super::conversions::Conversions;
-use super::{Judgement, Start, consent, does_not_start, keep_files, survivors};
-use crate::data::evidence::{self, lost_with_process};
-use crate::data::facts::{Facts, Stop};
-use crate::data::reading::{Loss, merge};
-use crate::data::reasons::Hold;
-use crate::data::situation::Situation;
+use super::conversion::Conversions;
+use super::proposal::{Judgement, consent, keep_files, survivors};
+use crate::data::evidence::{self, Facts, Situation, Stop, lost_with_process};
+use crate::data::values::{Hold, Loss, Start, does_not_start, merge};
 
 pub(super) fn propose(facts: &Facts) -> Result<Judgement, Stop> {
     let mut known = merge(facts.situation.missing(), lost_in_last_attempt(facts));
@@ -89,11 +86,13 @@ fn is_rehearsed(facts: &Facts) -> bool {
 mod tests {
     use super::*;
     use crate::base::digest::Digest;
-    use crate::data::copy::CopyId;
     use crate::data::decision::decide;
-    use crate::data::facts::{Question, TrialOutcome, tests::stopped_node};
-    use crate::data::reading::{Amount, Reading};
-    use crate::data::unknown::Unknown;
+    use crate::data::evidence::Question;
+    use crate::data::evidence::facts::tests::stopped_node;
+    use crate::data::values::copy::CopyId;
+    use crate::data::values::reading::{Amount, Reading};
+    use crate::data::values::trial::TrialOutcome;
+    use crate::data::values::unknown::Unknown;
 
     #[test]
     fn torn_trial_keeps_a_known_loss() {

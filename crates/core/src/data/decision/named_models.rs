@@ -10,13 +10,12 @@
 
 use std::collections::BTreeSet;
 
-use super::{Judgement, Restore, Start, does_not_start, survivors};
-use crate::data::OTHER_FILES;
-use crate::data::copy::CopyId;
-use crate::data::facts::{Facts, Files, Stop, Trial};
-use crate::data::reading::{Amount, Loss, Reading, merge};
-use crate::data::reasons::Hold;
-use crate::plans::data_policy::REPLICATED_WRITES;
+use super::proposal::{Judgement, survivors};
+use crate::data::evidence::{Facts, Stop};
+use crate::data::values::{
+    Amount, CopyId, Files, Hold, Loss, Reading, Restore, Start, Trial, does_not_start, merge,
+};
+use crate::plans::data_policy::{OTHER_FILES, REPLICATED_WRITES};
 
 pub(super) fn propose(facts: &Facts, copy: &CopyId) -> Result<Judgement, Stop> {
     // A converted copy lacks every other model.

@@ -14,17 +14,14 @@
 
 use std::collections::BTreeSet;
 
-use super::conversions::Conversions;
+use super::conversion::{Conversions, Outcome, convert};
 use super::named_models::{covered_restorable, explicitly_named};
-use super::{Judgement, Restore, Start, does_not_start, keep_files, survivors, uncounted_changes};
-use crate::data::conversion::{Outcome, convert};
-use crate::data::copy::{CopyId, CopyKind};
-use crate::data::evidence::{self, Evidence};
-use crate::data::facts::{Facts, Live, Stop};
-use crate::data::reading::{Amount, Loss, Reading, merge, models_of};
-use crate::data::reasons::Hold;
-use crate::data::situation::Situation;
-use crate::data::unknown::Unknown;
+use super::proposal::{Judgement, keep_files, survivors, uncounted_changes};
+use crate::data::evidence::{self, Evidence, Facts, Live, Situation, Stop};
+use crate::data::values::{
+    Amount, CopyId, CopyKind, Hold, Loss, Reading, Restore, Start, Unknown, does_not_start, merge,
+    models_of,
+};
 
 pub(super) fn propose(facts: &Facts) -> Result<Judgement, Stop> {
     let copy = facts.targets_copy(CopyKind::BeforeUpdate);

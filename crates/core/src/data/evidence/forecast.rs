@@ -7,11 +7,11 @@
 //! | Reads less of a model that the new one can export in full | `RollbackConverts` |
 //! | Reads less of another model | `RollbackWouldLose` |
 
+use super::facts::Facts;
+use super::questions::Stop;
 use super::trials::{compares_values, writer_then_target};
 use super::unreadable::shrunk_without_expiry;
-use crate::data::facts::{Facts, Stop};
-use crate::data::reading::{Loss, Reading};
-use crate::data::reasons::Finding;
+use crate::data::values::{Finding, Loss, Reading};
 
 /// Returns what a rollback would convert or lose, and how long its restart took.
 pub fn rollback(

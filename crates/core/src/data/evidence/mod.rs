@@ -22,19 +22,27 @@
 //! | Unread files | `before.unread_by(after)` | The binary has the model, but gets no record from these files |
 //! | Damage | `before.damaged_by(after)` | Files are unread, or a model is empty and no file confirms that |
 
+pub(super) mod facts;
+mod file_risks;
 mod forecast;
+mod questions;
+pub mod replication;
 mod restore_cost;
+pub mod routine;
+mod situation;
 mod trials;
 mod unreadable;
+mod unsaved;
 mod without_trial;
 
+pub(super) use self::facts::{Answers, Facts, Live, Stage};
+pub(super) use self::file_risks::{Risk, Rollback, collapsed, filled_entries};
+pub(super) use self::questions::{Question, Stop};
 pub(super) use self::restore_cost::cost_of_restore;
+pub(super) use self::situation::Situation;
 use self::trials::{compares_values, forecasts_rollback, target_trial, writer_then_target};
 pub(super) use self::without_trial::{lost_with_process, unrehearsed};
-use super::facts::{Facts, Stop, TrialOutcome};
-use super::reading::{Loss, Reading, models_of};
-use super::reasons::{Finding, Hold};
-use super::unknown::Unknown;
+use crate::data::values::{Finding, Hold, Loss, Reading, TrialOutcome, Unknown, models_of};
 use crate::plans::version;
 
 pub(super) struct Evidence<'a> {
@@ -94,11 +102,6 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
     })
 }
 
-pub(super) fn does_not_start(detail: &str) -> Hold {
-    let detail = detail.to_owned();
-    Hold::DoesNotStart { detail }
-}
-
 fn hold_for_torn(model: &str) -> Stop {
     let model = model.to_owned();
     Hold::NotRehearsed(Unknown::Torn { model }).into()
@@ -146,7 +149,7 @@ fn uncompared(pair: &TrialOutcome) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::reading::TrialRun;
+    use crate::data::values::reading::TrialRun;
 
     #[test]
     fn only_a_known_and_different_version_is_refused() {

@@ -13,10 +13,9 @@
 
 use std::collections::BTreeSet;
 
-use super::does_not_start;
-use crate::data::copy::CopyId;
-use crate::data::facts::{Facts, Files, Stop, Trial};
-use crate::data::reading::{Amount, Loss, Reading, models_of};
+use super::facts::Facts;
+use super::questions::Stop;
+use crate::data::values::{Amount, CopyId, Files, Loss, Reading, Trial, does_not_start, models_of};
 
 /// Compares the content of `models` in the files with that in `copy`. The same binary hashes both,
 /// so the file format does not matter. Returns `target_on_copy` and the losses.

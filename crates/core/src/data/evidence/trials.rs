@@ -6,9 +6,10 @@
 //! | Any other rehearsal of an update to another binary | Target, writer |
 //! | Otherwise | Target |
 
-use crate::data::facts::{Facts, Stop, Trial, TrialOutcome};
-use crate::data::reading::{Loss, Reading};
-use crate::data::situation::Situation;
+use super::facts::Facts;
+use super::questions::Stop;
+use super::situation::Situation;
+use crate::data::values::{Loss, Reading, Trial, TrialOutcome};
 
 /// In the rehearsal of an update, the old binary runs after the new one, to forecast a rollback.
 pub fn forecasts_rollback(facts: &Facts) -> bool {

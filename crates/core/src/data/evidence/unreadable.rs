@@ -19,12 +19,12 @@
 
 use std::collections::BTreeSet;
 
+use super::facts::Facts;
+use super::questions::Stop;
+use super::situation::Situation;
 use super::trials::{compares_values, writer_then_target};
-use crate::data::copy::CopyKind;
-use crate::data::facts::{Facts, Files, Stop, Trial};
-use crate::data::reading::{Loss, Reading, merge};
-use crate::data::situation::Situation;
-use crate::data::unsaved;
+use super::unsaved;
+use crate::data::values::{CopyKind, Files, Loss, Reading, Trial, merge};
 
 #[derive(Default)]
 pub struct Shortfall {
@@ -262,9 +262,11 @@ mod tests {
     use super::Case::{AwaitsDrain, CountsAgree, NoOtherReader, OnlyLiveCount, WriterReads};
     use super::*;
     use crate::base::digest::Digest;
-    use crate::data::facts::{Answers, Layout, Live, Stage, Storage, TrialOutcome};
-    use crate::data::reading::tests::reading;
-    use crate::data::task::DataTask;
+    use crate::data::evidence::facts::{Answers, Live, Stage};
+    use crate::data::values::layout::{Layout, Storage};
+    use crate::data::values::reading::tests::reading;
+    use crate::data::values::task::DataTask;
+    use crate::data::values::trial::TrialOutcome;
 
     /// Returns the rehearsal of a rollback. The writer's trial has read `steps`, and then failed.
     fn rehearsal(live: Option<&Reading>, steps: &[&Reading]) -> Facts {

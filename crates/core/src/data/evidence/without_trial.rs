@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::data::facts::{Facts, Live, Stage};
-use crate::data::reading::{Amount, Loss, Reading};
-use crate::data::situation::Situation;
+use super::facts::{Facts, Live, Stage};
+use super::situation::Situation;
+use crate::data::values::{Amount, Loss, Reading};
 
 /// Returns the stored models for which the rehearsal of a rollback says nothing about the files as
 /// they are now. Returns `None` if that cannot be told.

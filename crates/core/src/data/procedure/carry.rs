@@ -1,18 +1,16 @@
 //! Exports what a restart forgets, imports it into the next process, and reports what a crash lost.
 
+use super::host::{DataHost, Process};
 use super::questions::run_trial;
 use super::step::Step;
 use crate::base::digest::Digest;
-use crate::data::carry::{Export, ExportMode, MemoryState, SETTINGS};
-use crate::data::facts::{Facts, Files, Live, Trial};
-use crate::data::host::{DataHost, Process};
-use crate::data::reading::{Amount, Loss};
-use crate::data::reasons::Finding;
+use crate::data::decision::Verdict;
+use crate::data::evidence::{Facts, Live, Situation};
 use crate::data::records::{Records, Restart};
-use crate::data::situation::Situation;
-use crate::data::status::{LossCause, LostData};
-use crate::data::unknown::Unknown;
-use crate::data::verification::Verdict;
+use crate::data::values::{
+    Amount, Export, ExportMode, Files, Finding, Loss, LossCause, LostData, MemoryState, SETTINGS,
+    Trial, Unknown,
+};
 
 impl<H: DataHost> Step<'_, H> {
     /// Notices whether the process that held the memory has exited. Returns `None` for a database that

@@ -2,17 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use super::host::{DataHost, Sampling};
 use super::questions::run_trial;
 use crate::base::digest::Digest;
-use crate::data::OTHER_FILES;
-use crate::data::facts::{Files, Layout, Storage, Trial};
-use crate::data::host::{DataHost, Fence, Sampling};
-use crate::data::other_files::PATH_PREFIX;
-use crate::data::reading::{Reading, models_of};
-use crate::data::reasons::Finding;
-use crate::data::records::{Records, Restart, is_same_hold};
-use crate::data::unknown::Unknown;
-use crate::data::verification::{Basis, Expected, Tolerance, Verdict, is_explained, judge};
+use crate::data::decision::{Basis, Expected, Tolerance, Verdict, is_explained, judge};
+use crate::data::records::{Records, Restart};
+use crate::data::values::{
+    Fence, Files, Finding, Layout, PATH_PREFIX, Reading, Storage, Trial, Unknown, is_same_hold,
+    models_of,
+};
+use crate::plans::data_policy::OTHER_FILES;
 
 /// Returns the verdict, and what the database holds if that could be counted.
 pub(super) async fn compare(

@@ -1,12 +1,13 @@
 //! Deletes the copies that have expired, and spare ones if space is short.
 
+use super::host::{DataHost, Process};
 use super::step::Step;
 use crate::base::digest::Digest;
-use crate::data::copy::{CopyId, CopyInfo, CopyKind, newest};
-use crate::data::expiry::{self, REPLACED_KEPT_MS, Reachable};
-use crate::data::host::{DataHost, Process};
+use crate::data::decision::{Reachable, expiry};
 use crate::data::records::Records;
-use crate::data::unknown::Unknown;
+use crate::data::values::{
+    CopyId, CopyInfo, CopyKind, REPLACED_KEPT_MS, Retained, Unknown, newest,
+};
 
 /// Fails unless this many copies fit, if necessary in place of the spare ones.
 pub async fn check_room(
@@ -40,7 +41,7 @@ pub async fn retire_whole_copies(host: &mut impl DataHost, good: Digest) -> Resu
         rollback_target: None,
         is_irreversible: false,
     };
-    for copy in expiry::unusable(&copies, reachable, &expiry::Retained::new()) {
+    for copy in expiry::unusable(&copies, reachable, &Retained::new()) {
         let records = host.load().await?;
         let is_needed = records.needs(&copy) || records.is_half_restored();
         if !is_needed && host.process().await? == Process::Running(good) {

@@ -13,6 +13,7 @@
 mod carry;
 mod comparison;
 mod copies;
+pub mod host;
 mod other_files;
 mod preconditions;
 mod prepare;
@@ -31,5 +32,6 @@ pub use self::copies::{
 };
 pub use self::prepare::{Prepared, protect, rehearse};
 pub use self::reboot::{RebootNote, export_for_reboot};
-pub use self::start::{Purpose, abandon, before_start};
+pub use self::save::Purpose;
+pub use self::start::{abandon, before_start};
 pub use self::verify::{confirm_reported, verify};

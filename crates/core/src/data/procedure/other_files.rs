@@ -1,21 +1,18 @@
 //! Judges the files that no model explains on the live node. A trial cannot see what the running
 //! database saves only at its stop.
 
+use super::host::{DataHost, Process, Sampling};
 use super::questions::{answer, run_trial};
 use super::step::Step;
 use crate::base::digest::Digest;
-use crate::data::OTHER_FILES;
-use crate::data::copy::{CopyKind, newest};
-use crate::data::decision::{Start, decide_after_stop};
-use crate::data::facts::{Facts, Files, Storage, Trial};
-use crate::data::host::{DataHost, Process, Sampling};
-use crate::data::other_files::evidence::finished_trial;
-use crate::data::other_files::rule::{collapsed, filled_entries};
-use crate::data::reading::{Amount, Loss};
-use crate::data::reasons::Hold;
-use crate::data::records::{Phase, Records, Restart, is_unbroken};
-use crate::data::task::DataTask;
-use crate::data::unknown::Unknown;
+use crate::data::decision::{decide_after_stop, finished_trial};
+use crate::data::evidence::{Facts, collapsed, filled_entries};
+use crate::data::records::{Phase, Records, Restart};
+use crate::data::values::{
+    Amount, CopyKind, DataTask, Files, Hold, Loss, Start, Storage, Trial, Unknown, is_unbroken,
+    newest,
+};
+use crate::plans::data_policy::OTHER_FILES;
 
 impl<H: DataHost> Step<'_, H> {
     /// Records what the trials of a decision have shown. The caller stores the records.

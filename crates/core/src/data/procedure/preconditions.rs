@@ -2,16 +2,12 @@
 //! writes refuses the restart. Lesser gaps become remarks.
 
 use super::copies::check_room;
+use super::host::DataHost;
 use super::step::Step;
-use crate::data::OTHER_FILES;
-use crate::data::copy::CopyKind;
 use crate::data::decision::consent;
-use crate::data::facts::{Facts, Files, Live, Storage};
-use crate::data::host::DataHost;
-use crate::data::reasons::{Finding, Hold};
-use crate::data::status::{LossCause, LostData};
-use crate::data::unknown::Unknown;
-use crate::plans::data_policy::REPLICATED_WRITES;
+use crate::data::evidence::{Facts, Live};
+use crate::data::values::{CopyKind, Files, Finding, Hold, LossCause, LostData, Storage, Unknown};
+use crate::plans::data_policy::{OTHER_FILES, REPLICATED_WRITES};
 
 impl<H: DataHost> Step<'_, H> {
     /// Checks that the restart's copy fits. An update also needs room for the files that its rollback

@@ -11,17 +11,14 @@
 use std::collections::BTreeSet;
 
 use super::copies::check_room;
+use super::host::{DataHost, Process, Sampling};
 use super::preconditions::remarks;
 use super::questions::{answer, run_trial};
 use super::step::Step;
-use crate::data::copy::CopyId;
-use crate::data::decision::{RestoreChoice, Start, choose_restore, decide};
-use crate::data::facts::{Facts, Files, Live, Stage, Trial};
-use crate::data::host::{DataHost, Fence, Process, Sampling};
-use crate::data::reasons::{Finding, Hold};
+use crate::data::decision::{RestoreChoice, choose_restore, decide};
+use crate::data::evidence::{Facts, Live, Stage};
 use crate::data::records::{Origin, Pending, Phase, Records, Restart};
-use crate::data::task::DataTask;
-use crate::data::unknown::Unknown;
+use crate::data::values::{CopyId, DataTask, Fence, Files, Finding, Hold, Start, Trial, Unknown};
 use crate::plans::data_policy::REPLICATED_WRITES;
 
 /// The result of a step that allows the restart.
@@ -287,8 +284,8 @@ fn with_consent_to_miss_writes(mut hold: Hold) -> Hold {
 mod tests {
     use super::*;
     use crate::base::digest::Digest;
-    use crate::data::facts::tests::stopped_node;
-    use crate::data::reading::Reading;
+    use crate::data::evidence::facts::tests::stopped_node;
+    use crate::data::values::reading::Reading;
 
     #[test]
     fn origin_is_renewed_only_before_a_start() {

@@ -1,14 +1,10 @@
 //! Gathers the facts that the decision asks for.
 
-use crate::data::copy::CopyId;
-use crate::data::decision::Start;
-use crate::data::facts::{
-    Answers, Conversion, Converted, Facts, Question, Stop, Trial, TrialOutcome,
+use super::host::{DataHost, Sampling};
+use crate::data::evidence::{Answers, Facts, Question, Stop};
+use crate::data::values::{
+    Conversion, Converted, CopyId, DataTask, Hold, Start, Trial, TrialOutcome, Unknown,
 };
-use crate::data::host::{DataHost, Sampling};
-use crate::data::reasons::Hold;
-use crate::data::task::DataTask;
-use crate::data::unknown::Unknown;
 
 /// How often a trial is run if its files were torn or it was interrupted.
 const TRIAL_ATTEMPTS: usize = 3;

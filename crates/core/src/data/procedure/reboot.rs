@@ -3,13 +3,10 @@
 //! The host does not see that stop coming, so it exports the secrets in advance. `catch_up` imports
 //! them, as it does after a crash.
 
+use super::host::{DataHost, Process};
 use super::step::Step;
 use crate::base::text::format_names;
-use crate::data::carry::Export;
-use crate::data::facts::Storage;
-use crate::data::host::{DataHost, Process};
-use crate::data::reading::Loss;
-use crate::data::unknown::Unknown;
+use crate::data::values::{Export, Loss, Storage, Unknown};
 use crate::fleet::observation::Outlook;
 
 /// What a reboot does to a drained node's data.

@@ -20,15 +20,12 @@
 //! | An ID without a number, such as `replaced-X` | `delete_spare` | It expires |
 
 use super::copies::{delete_spare, whole_copy_of};
-use super::start::Purpose;
+use super::host::{DataHost, Process};
+use super::save::Purpose;
 use super::step::Step;
-use crate::data::copy::{CopyId, CopyInfo};
-use crate::data::decision::{Restore, RestoreChoice, Start, choose_restore};
-use crate::data::host::{DataHost, Process};
-use crate::data::reasons::{Finding, Hold};
+use crate::data::decision::{RestoreChoice, choose_restore};
 use crate::data::records::{Pending, Phase, Restart};
-use crate::data::task::DataTask;
-use crate::data::unknown::Unknown;
+use crate::data::values::{CopyId, CopyInfo, DataTask, Finding, Hold, Restore, Start, Unknown};
 
 impl<H: DataHost> Step<'_, H> {
     /// Runs all five steps. The database must be stopped.
@@ -197,7 +194,7 @@ fn undo_of(restore: &Restore, copies: &[CopyInfo]) -> Option<Restore> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::copy::CopyKind;
+    use crate::data::values::copy::CopyKind;
 
     #[test]
     fn cancelled_restore_puts_back_only_the_files_that_it_replaced() {

@@ -24,15 +24,20 @@
 //! If the copy still fails, so does the start, except in the two cases of `is_optional`.
 
 use super::copies::{delete_spare, whole_copy_of};
-use super::start::Purpose;
+use super::host::DataHost;
 use super::step::Step;
 use crate::base::digest::Digest;
-use crate::data::copy::{CopyId, CopyKind};
-use crate::data::decision::Start;
-use crate::data::facts::Storage;
-use crate::data::host::{DataHost, Fence};
 use crate::data::records::{Pending, Restart};
-use crate::data::unknown::Unknown;
+use crate::data::values::{CopyId, CopyKind, Fence, Start, Storage, Unknown};
+
+/// Why a binary is started.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose<'a> {
+    /// An update with `--back-up-data`: the copy to make, and the binary that it belongs to.
+    BackedUpUpdate(&'a CopyId, Digest),
+    Rollback,
+    Other,
+}
 
 impl<H: DataHost> Step<'_, H> {
     /// Returns the copy, if one was made, and the fence at that time.

@@ -19,25 +19,14 @@
 //! With data checks, a restore therefore discards only the writes that its decision has seen or that
 //! the operator has given up. Nothing is restored while the database runs.
 
+use super::host::{DataHost, Process, Sampling};
 use super::questions::answer;
+use super::save::Purpose;
 use super::step::Step;
 use crate::base::digest::Digest;
-use crate::data::copy::CopyId;
-use crate::data::decision::{RestoreChoice, Start, choose_restore, decide};
-use crate::data::host::{DataHost, Fence, Process, Sampling};
-use crate::data::reasons::Hold;
-use crate::data::records::{Origin, Pending, Restart, is_same_hold, is_unbroken};
-use crate::data::task::DataTask;
-use crate::data::unknown::Unknown;
-
-/// Why a binary is started.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose<'a> {
-    /// An update with `--back-up-data`: the copy to make, and the binary that it belongs to.
-    BackedUpUpdate(&'a CopyId, Digest),
-    Rollback,
-    Other,
-}
+use crate::data::decision::{RestoreChoice, choose_restore, decide};
+use crate::data::records::{Origin, Pending, Restart};
+use crate::data::values::{DataTask, Fence, Hold, Start, Unknown, is_same_hold, is_unbroken};
 
 /// See the module's table. A case that keeps the decision holds it.
 #[derive(Debug)]
@@ -232,7 +221,8 @@ pub async fn abandon(host: &mut impl DataHost) -> Result<(), Unknown> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::decision::Restore;
+    use crate::data::values::Restore;
+    use crate::data::values::copy::CopyId;
 
     #[test]
     fn decision_is_kept_only_if_it_discards_no_unseen_write() {

@@ -1,12 +1,10 @@
 //! What the steps share: the host, the records, and the gathering of the facts.
 
+use super::host::{DataHost, Process, Sampling};
 use crate::base::digest::Digest;
-use crate::data::facts::{Answers, Facts, Live, Stage, Storage};
-use crate::data::host::{DataHost, Process, Sampling};
+use crate::data::evidence::{Answers, Facts, Live, Situation, Stage};
 use crate::data::records::{Records, Restart};
-use crate::data::situation::Situation;
-use crate::data::task::DataTask;
-use crate::data::unknown::Unknown;
+use crate::data::values::{DataTask, Storage, Unknown};
 
 /// One run of a step, such as `protect` or `verify`.
 pub(super) struct Step<'a, H> {

@@ -1,10 +1,8 @@
 //! Ends a restart whose data cannot be checked, if keeping clients out would protect nothing (R18).
 
+use super::host::{DataHost, Process};
 use super::step::Step;
-use crate::data::host::{DataHost, Process};
-use crate::data::reading::Amount;
-use crate::data::reasons::{Finding, Hold};
-use crate::data::unknown::Unknown;
+use crate::data::values::{Amount, Finding, Hold, Unknown};
 
 /// How long a check that may pass is repeated.
 const RETRY_MS: u64 = 10_000;

@@ -3,16 +3,13 @@
 use super::carry::{catch_up, excuse_sealed, lost_in_crash};
 use super::comparison::compare;
 use super::copies::expire_unusable;
+use super::host::{DataHost, Process};
 use super::other_files::check_after_start;
 use super::step::Step;
-use crate::data::OTHER_FILES;
-use crate::data::expiry::Reachable;
-use crate::data::facts::Storage;
-use crate::data::host::{DataHost, Process};
-use crate::data::reading::{Amount, Loss};
-use crate::data::reasons::{Finding, Hold};
+use crate::data::decision::Reachable;
 use crate::data::records::{Phase, Restart};
-use crate::data::unknown::Unknown;
+use crate::data::values::{Amount, Finding, Hold, Loss, Storage, Unknown};
+use crate::plans::data_policy::OTHER_FILES;
 
 /// Returns the findings if the node may serve.
 pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {

@@ -26,8 +26,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use aegis_updates_core::data::fence::{Order, Terms};
-use aegis_updates_core::data::host::Fence;
+use aegis_updates_core::data::fence::{Fence, Order, Terms};
 use aegis_updates_core::data::replication::Report;
 use aegis_updates_core::data::unknown::Unknown;
 

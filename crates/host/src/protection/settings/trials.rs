@@ -1,9 +1,10 @@
 //! Chooses the settings of each binary in a trial, and runs the trials that only an edit needs.
 
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::data::facts::{Files, Storage, Trial, TrialOutcome};
 use aegis_updates_core::data::host::DataHost as _;
+use aegis_updates_core::data::layout::Storage;
 use aegis_updates_core::data::reasons::{Action, Hold};
+use aegis_updates_core::data::trial::{Files, Trial, TrialOutcome};
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::{DataTask, Failure};
 use aegis_updates_core::settings::{Direction, Edit, EditPhase};

@@ -8,13 +8,14 @@ use std::task::{Context, Poll, Waker};
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::carry::{Export, ExportMode, Exported, MemoryState, Run};
 use aegis_updates_core::data::copy::{CopyId, CopyInfo, CopyKind};
-use aegis_updates_core::data::facts::{Conversion, Files, Layout, Storage, Trial, TrialOutcome};
-use aegis_updates_core::data::fence::Terms;
-use aegis_updates_core::data::host::{DataHost, Fence, Process, Sampling};
+use aegis_updates_core::data::fence::{Fence, Terms};
+use aegis_updates_core::data::host::{DataHost, Process, Sampling};
+use aegis_updates_core::data::layout::{Layout, Storage};
 use aegis_updates_core::data::other_files::{OtherFiles, PATH_PREFIX};
 use aegis_updates_core::data::reading::Reading;
 use aegis_updates_core::data::reasons::Finding;
 use aegis_updates_core::data::records::Records;
+use aegis_updates_core::data::trial::{Conversion, Files, Trial, TrialOutcome};
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::DataTask;
 

@@ -1,7 +1,6 @@
 //! The model of the listener. The product's `next_mode` chooses its mode.
 
-use aegis_updates_core::data::fence::{Cause, Facts, Mode, Order, Terms, next_mode};
-use aegis_updates_core::data::host::Fence;
+use aegis_updates_core::data::fence::{Cause, Facts, Fence, Mode, Order, Terms, next_mode};
 
 use super::host::Data;
 

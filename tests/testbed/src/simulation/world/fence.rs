@@ -2,8 +2,7 @@
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::data::fence::{Review, Terms, review};
-use aegis_updates_core::data::host::Fence;
+use aegis_updates_core::data::fence::{Fence, Review, Terms, review};
 use aegis_updates_core::host_machine::{Failure, FailureKind};
 
 use super::World;

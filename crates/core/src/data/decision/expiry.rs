@@ -1,0 +1,99 @@
+//! Decides which copies of the data directory to delete. A copy holds records that users have since
+//! erased, so it is kept only while it has a use.
+
+use std::collections::BTreeSet;
+
+use crate::base::digest::Digest;
+use crate::data::values::{CopyId, CopyInfo, CopyKind, REPLACED_KEPT_MS, Retained};
+
+/// Allows two consecutive updates to both be rolled back.
+const BINARIES_KEPT: usize = 2;
+
+/// The binaries that a verified node can still return to.
+#[derive(Debug, Clone, Copy)]
+pub struct Reachable {
+    pub running: Digest,
+    pub rollback_target: Option<Digest>,
+    /// The running binary came from an irreversible update, so there are none.
+    pub is_irreversible: bool,
+}
+
+/// Returns the copies to delete, newest first. Call it only for a verified node, whose restart needs
+/// no copy any more. These copies stay:
+///
+/// - Every copy in `retained`.
+/// - The newest `Replaced` copy, with which an operator can undo the last restore.
+/// - For the rollback target and the two latest binaries other than the running one, the newest
+///   `--back-up-data` copy and the newest other copy. An irreversible update leaves none of these.
+pub fn unusable(copies: &[CopyInfo], reachable: Reachable, retained: &Retained) -> Vec<CopyId> {
+    let mut copies: Vec<&CopyInfo> = copies.iter().collect();
+    copies.sort_by_key(|copy| std::cmp::Reverse(copy.age_order()));
+    let newest_replaced = copies.iter().find(|copy| copy.kind == CopyKind::Replaced);
+    let mut kept = BTreeSet::new();
+    let mut is_usable = |copy: &CopyInfo| match (copy.kind, copy.binary) {
+        (CopyKind::Replaced, _) => newest_replaced.is_some_and(|newest| newest.id == copy.id),
+        (_, Some(binary)) if binary != reachable.running && !reachable.is_irreversible => {
+            let binaries: BTreeSet<Digest> = kept.iter().map(|(binary, _)| *binary).collect();
+            let is_wanted = binaries.len() < BINARIES_KEPT
+                || binaries.contains(&binary)
+                || reachable.rollback_target == Some(binary);
+            // `insert` returns false if a newer copy already serves the same kind of rollback.
+            is_wanted && kept.insert((binary, copy.kind == CopyKind::WholeDirectory))
+        }
+        // No rollback leads to the running binary, past an irreversible update, or to an unknown binary.
+        (_, Some(_) | None) => false,
+    };
+    let unusable = copies.iter().filter(|copy| !is_usable(copy));
+    let unusable = unusable.filter(|copy| !retained.contains_key(&copy.id));
+    unusable.map(|copy| copy.id.clone()).collect()
+}
+
+/// Returns when a copy expires by age, if it does.
+pub(crate) fn expires_unix_ms(copy: &CopyInfo, retained: &Retained) -> Option<u64> {
+    match retained.get(&copy.id) {
+        Some(until_ms) => *until_ms,
+        None => (copy.kind == CopyKind::Replaced)
+            .then(|| copy.created_unix_ms.saturating_add(REPLACED_KEPT_MS)),
+    }
+}
+
+/// Whether the copy may be deleted early to make room, because it holds nothing that was lost.
+/// A conversion can be repeated. A `Replaced` copy without a number is never spare: it may hold the
+/// writes that the restore of a `--back-up-data` copy discarded.
+pub(crate) fn is_spare(copy: &CopyInfo, retained: &Retained) -> bool {
+    (copy.kind == CopyKind::Converted
+        || copy.kind == CopyKind::Replaced && copy.id.number().is_some())
+        && !retained.contains_key(&copy.id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copies_are_kept_only_for_binaries_that_a_rollback_can_reach() {
+        let binary = |name: &str| Digest::of(name.as_bytes());
+        let copy = |(name, number)| CopyInfo {
+            id: CopyId::numbered(number),
+            kind: CopyKind::BeforeUpdate,
+            binary: Some(binary(name)),
+            created_unix_ms: 0,
+            bytes: 0,
+        };
+        let names = ["a", "b", "c", "c", "d", "e"];
+        let copies: Vec<_> = names.into_iter().zip(1..).map(copy).collect();
+        let expired = |rollback_target: &str, is_irreversible, retained: &Retained| {
+            let reachable = Reachable {
+                running: binary("e"),
+                rollback_target: Some(binary(rollback_target)),
+                is_irreversible,
+            };
+            let expired = unusable(&copies, reachable, retained).into_iter();
+            expired.filter_map(|id| id.number()).collect::<Vec<_>>()
+        };
+        assert_eq!(expired("d", false, &Retained::new()), [6, 3, 2, 1]);
+        assert_eq!(expired("a", false, &Retained::new()), [6, 3, 2]);
+        let retained = [(CopyId::numbered(2), None)].into();
+        assert_eq!(expired("d", true, &retained), [6, 5, 4, 3, 1]);
+    }
+}

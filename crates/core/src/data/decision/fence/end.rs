@@ -1,0 +1,110 @@
+//! Decides whether a fence may outlast the host's attempts at a restart.
+
+use crate::base::digest::Digest;
+use crate::data::records::{Phase, Records, Restart};
+use crate::data::values::Amount;
+use crate::fleet::observation::Database;
+use crate::fleet::view::Sample;
+
+/// The leader matches this text, because `Remarks` is public and cannot gain a field.
+const KEEPS_OUT: &str = "aegis-updates keeps clients out of this database";
+/// How long `verify` gets to end the fence. It imports the secrets first.
+const CHECK_WAIT_MS: u64 = 45_000;
+const ROLL_BACK: &str = "If this lasts over a minute, run `aegis-updates rollback`";
+
+/// Why a host that has given up still shuts clients out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Cause {
+    #[error("{KEEPS_OUT}, because their writes could make the loss permanent")]
+    DataMissing,
+    #[error("{KEEPS_OUT}, because a restore is incomplete. {ROLL_BACK}")]
+    RestoreIncomplete,
+    #[error("{KEEPS_OUT}, because its binary is not verified. {ROLL_BACK}")]
+    Unverified,
+    #[error("{KEEPS_OUT} until it responds")]
+    NoResponse,
+    #[error("{KEEPS_OUT} while it repeats the data checks, and then lets them in")]
+    Checking,
+}
+
+impl Cause {
+    pub fn add_to(self, sample: &mut Sample) {
+        let text = match sample.healthy {
+            true => &mut sample.remarks.problem,
+            false => &mut sample.remarks.unhealthy_reason,
+        };
+        *text = Some(
+            text.take()
+                .map_or_else(|| self.to_string(), |it| format!("{it}; {self}")),
+        );
+    }
+
+    /// Whether a healthy database's `problem` is only a fence that its host is about to review.
+    pub(crate) fn needs_no_operator(problem: &str) -> bool {
+        [Self::NoResponse, Self::Checking]
+            .iter()
+            .any(|it| it.to_string() == problem)
+    }
+
+    /// Returns the text that `add_to` has added.
+    pub fn find_in(sample: &Sample) -> Option<&str> {
+        let mut texts = sample
+            .remarks
+            .problem
+            .iter()
+            .chain(&sample.remarks.unhealthy_reason);
+        texts.find_map(|text| text.get(text.find(KEEPS_OUT)?..))
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Review {
+    Keep(Cause),
+    LetIn,
+}
+
+/// Reviews a fence that no restart in progress needs. `earlier` is the last cause, and for how many
+/// milliseconds that has applied.
+pub fn review(
+    records: &Records,
+    database: &Database,
+    responds: bool,
+    earlier: Option<(Cause, u64)>,
+) -> Review {
+    let restart = records.restart.as_ref();
+    let Some(binary) = database.digest.or(database.installed) else {
+        return Review::Keep(Cause::NoResponse);
+    };
+    let keep_briefly = |cause| match earlier {
+        Some((earlier, for_ms)) if earlier == cause && for_ms >= CHECK_WAIT_MS => Review::LetIn,
+        _ => Review::Keep(cause),
+    };
+    // After a failed restart, an unbroken fence lets the rollback restore the settings.
+    let is_back =
+        |it: &Restart| it.has_own_files(binary) && (it.task.is_rollback || it.started.is_none());
+    match restart.and_then(|it| it.reason_to_shut_out(binary)) {
+        Some(cause) => Review::Keep(cause),
+        None if database.healthy => keep_briefly(Cause::Checking),
+        None if responds => Review::LetIn,
+        None if restart.is_none_or(is_back) => keep_briefly(Cause::NoResponse),
+        None => Review::Keep(Cause::NoResponse),
+    }
+}
+
+impl Restart {
+    /// Returns why clients could make a loss permanent while `binary` runs, if they could.
+    pub(crate) fn reason_to_shut_out(&self, binary: Digest) -> Option<Cause> {
+        let mut missing = self.missing.iter();
+        let is_only_uncounted = missing.all(|it| matches!(it.amount, Amount::NotServed { .. }));
+        let can_roll_back = self.is_update(binary) && !self.task.is_irreversible;
+        if !self.unfinished.is_empty() || self.phase() == Phase::HalfRestored {
+            Some(Cause::RestoreIncomplete)
+        } else if self.has_own_files(binary) && is_only_uncounted {
+            None
+        } else if !self.missing.is_empty() {
+            Some(Cause::DataMissing)
+        } else {
+            (can_roll_back || !self.suspect.is_subset(&self.accepted)).then_some(Cause::Unverified)
+        }
+    }
+}

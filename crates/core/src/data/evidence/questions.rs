@@ -1,0 +1,123 @@
+//! The facts that are expensive to gather, and how the pure decision asks for them.
+//!
+//! The decision looks such a fact up in `Answers`. A missing or failed answer stops it, so neither
+//! can be taken for evidence:
+//!
+//! | Answer | Lookup returns | What follows |
+//! |---|---|---|
+//! | Present | The fact | The decision continues |
+//! | Absent | `Stop::Ask` | `procedure` gathers it, and runs the decision again |
+//! | Failed | `Hold::NotRehearsed` | A refusal that may advise `--skip-rehearsal` |
+//! | Failed while a loss is suspected | `Hold::Failed` | A refusal without that advice |
+
+use std::collections::BTreeSet;
+
+use super::facts::Facts;
+use crate::base::digest::Digest;
+use crate::data::values::{CopyId, Files, Hold, Reading, Trial, TrialOutcome};
+use crate::plans::data_policy::OTHER_FILES;
+
+/// A fact that the decision needs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Question {
+    Trial(Trial),
+    /// Which models' live files differ from those in this copy?
+    Changes(CopyId),
+    /// Which of these files does no model explain?
+    OtherFiles(Files),
+    /// What does the live database hold by now?
+    Recount,
+    /// What does it hold once it has saved again? This discards the answers to all other questions.
+    AfterSave,
+    /// What does the writer export of this model?
+    Convert(String),
+}
+
+/// Why the decision is not a start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Stop {
+    Ask(Question),
+    Hold(Hold),
+}
+
+impl From<Hold> for Stop {
+    fn from(hold: Hold) -> Self {
+        Self::Hold(hold)
+    }
+}
+
+impl Facts {
+    pub(crate) fn trial(&self, trial: Trial) -> Result<&TrialOutcome, Stop> {
+        match self.answers.trials.get(&trial) {
+            Some(Ok(outcome)) => Ok(outcome),
+            // An earlier trial has shown a shortfall, so the refusal must not advise skipping trials.
+            Some(Err(why)) if !self.answers.after_save.is_empty() => {
+                Err(Hold::Failed(why.clone()).into())
+            }
+            Some(Err(why)) => Err(Hold::NotRehearsed(why.clone()).into()),
+            None => Err(Stop::Ask(Question::Trial(trial))),
+        }
+    }
+
+    /// Returns a further trial after a shortfall in `model`. If it fails, the refusal does
+    /// not advise skipping trials.
+    pub(crate) fn confirming_trial(
+        &self,
+        binaries: &[Digest],
+        model: &str,
+    ) -> Result<&TrialOutcome, Stop> {
+        // Naming the model also keeps the first trial from being taken as the answer.
+        let mut trial = Trial::new(&self.files(), binaries);
+        trial.digests.insert(model.to_owned());
+        match self.trial(trial) {
+            Err(Stop::Hold(Hold::NotRehearsed(why))) => Err(Hold::Failed(why).into()),
+            result => result,
+        }
+    }
+
+    /// Whether a trial of the current files has read too little of a stored model, without consent.
+    pub(crate) fn has_seen_shortfall(&self) -> bool {
+        let trials = self.answers.trials.iter();
+        let trials = trials.filter(|(trial, _)| trial.files == self.files());
+        let mut outcomes = trials.flat_map(|(_, outcome)| outcome);
+        outcomes.any(|outcome| self.shows_shortfall(outcome))
+    }
+
+    fn shows_shortfall(&self, outcome: &TrialOutcome) -> bool {
+        let before = self.counted().or(outcome.step(0).ok());
+        let mut losses = Vec::new();
+        for read in outcome.steps.iter().flatten() {
+            losses.extend(self.earlier.clone().unwrap_or_default().damaged_by(read));
+            losses.extend(before.into_iter().flat_map(|it| it.losses(read)));
+        }
+        let excused = &outcome.torn | &self.layout.in_memory;
+        let mut models = losses.iter().map(|loss| &loss.model);
+        models.any(|model| !excused.contains(model) && !self.consent_covers(model))
+    }
+
+    /// Returns the models whose files may differ from those in `copy`.
+    pub(crate) fn changed_since(&self, copy: &CopyId) -> Result<BTreeSet<String>, Stop> {
+        match &self.files() {
+            Files::Copy(current) if current == copy => Ok(BTreeSet::new()),
+            // Two copies are never compared, so anything may differ.
+            Files::Copy(_) => {
+                let mut all = self.layout.restorable.clone();
+                all.insert(OTHER_FILES.to_owned());
+                Ok(all)
+            }
+            Files::Live => {
+                let changes = self.answers.changes.get(copy).cloned();
+                changes.ok_or_else(|| Stop::Ask(Question::Changes(copy.clone())))
+            }
+        }
+    }
+
+    pub(crate) fn recount(&self) -> Result<&Reading, Stop> {
+        match &self.answers.recount {
+            Some(Ok(reading)) => Ok(reading),
+            // Only a suspected loss leads here, so the refusal must not advise skipping the check.
+            Some(Err(why)) => Err(Hold::Failed(why.clone()).into()),
+            None => Err(Stop::Ask(Question::Recount)),
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Describes the copies of a node's data directory that its host keeps.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+pub use crate::base::copy_id::CopyId;
+use crate::base::digest::Digest;
+
+/// How long the files that a restore replaced are kept.
+pub const REPLACED_KEPT_MS: u64 = 7 * 24 * 60 * 60 * 1000;
+
+/// The copies that hold the only instance of lost data or were the source of a restore, each with
+/// the time at which it expires. A loss that no operator accepted has none.
+pub type Retained = BTreeMap<CopyId, Option<u64>>;
+
+/// Why a copy was made, which determines how it is used and when it expires.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum CopyKind {
+    /// Made before an update or a restart. A rollback restores single models from it.
+    BeforeUpdate,
+    /// Made by `roll --back-up-data`. A rollback restores all of it.
+    WholeDirectory,
+    /// The files that a rollback or a restore found.
+    Replaced,
+    /// One model, exported for the previous binary. It exists only during a rollback.
+    Converted,
+}
+
+/// One immutable copy of the data directory.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CopyInfo {
+    pub id: CopyId,
+    pub kind: CopyKind,
+    /// The binary that wrote the files. Null if unknown.
+    pub binary: Option<Digest>,
+    pub created_unix_ms: u64,
+    /// The size of the files.
+    pub bytes: u64,
+}
+
+impl CopyInfo {
+    /// Sorts copies from the oldest to the newest. Numbers do not depend on the host's clock.
+    pub fn age_order(&self) -> (Option<u64>, u64) {
+        (self.id.number(), self.created_unix_ms)
+    }
+}
+
+/// Returns the newest copy of this kind that `binary` wrote.
+pub fn newest(copies: &[CopyInfo], kind: CopyKind, binary: Digest) -> Option<&CopyId> {
+    let copies = copies.iter();
+    let own = copies.filter(|copy| copy.kind == kind && copy.binary == Some(binary));
+    Some(&own.max_by_key(|copy| copy.age_order())?.id)
+}

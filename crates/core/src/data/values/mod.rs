@@ -1,0 +1,31 @@
+//! The types that the other layers exchange. Nothing here decides anything or performs I/O.
+
+pub mod carry;
+pub mod copy;
+pub mod fence;
+pub mod fingerprint;
+pub mod layout;
+pub mod other_files;
+pub mod reading;
+pub mod reasons;
+mod start;
+pub mod status;
+pub mod task;
+pub mod trial;
+pub mod unknown;
+
+pub(super) use self::carry::{Carry, Export, ExportMode, Exported, MemoryState, SETTINGS};
+pub(super) use self::copy::{CopyId, CopyInfo, CopyKind, REPLACED_KEPT_MS, Retained, newest};
+pub(super) use self::fence::{CLIENT_WAIT, Fence, is_same_hold, is_unbroken};
+pub(super) use self::layout::{Layout, Storage};
+pub(super) use self::other_files::listing::{
+    emptied, family, filled, gained, has_wal_name, is_text_log, used_entries,
+};
+pub(super) use self::other_files::{History, OtherFiles, PATH_PREFIX, entry_of};
+pub(super) use self::reading::{Amount, Items, Loss, Reading, merge, models_of};
+pub(super) use self::reasons::{Action, Consent, Finding, Hold, does_not_start};
+pub(super) use self::start::{Restore, Start};
+pub(super) use self::status::{DataStatus, LossCause, LostData};
+pub(super) use self::task::DataTask;
+pub(super) use self::trial::{Conversion, Converted, Files, Trial, TrialOutcome};
+pub(super) use self::unknown::Unknown;
