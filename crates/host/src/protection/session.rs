@@ -311,7 +311,7 @@ impl DataHost for Session<'_> {
         if let Some(model) = outcome.torn.take(&conversion.model) {
             return Err(Unknown::Torn { model });
         }
-        outcome.step(0).cloned().map_err(Unknown::unavailable)
+        outcome.reading().cloned().map_err(Unknown::unavailable)
     }
 
     async fn copies(&mut self) -> Result<Vec<CopyInfo>, Unknown> {

@@ -69,13 +69,13 @@ pub(super) fn convert(facts: &Facts, model: &str) -> Result<Outcome, Stop> {
         trial.binaries.push(writer);
     }
     trial.digests.insert(model.to_owned());
-    let mut steps = 0..trial.binaries.len();
-    let outcome = facts.trial(trial)?;
+    let [by_target, by_writer] = facts.trial(trial)?.readings();
     let equals_export = |read: &Reading| reading.has_same_records(model, read);
-    if !steps.all(|step| outcome.step(step).is_ok_and(equals_export)) {
+    let is_stable = facts.counted().is_some() || by_writer.is_ok_and(equals_export);
+    if !is_stable || !by_target.is_ok_and(equals_export) {
         return Ok(Outcome::Impossible);
     }
-    let expected = outcome.step(0).ok().cloned();
+    let expected = by_target.ok().cloned();
     let restore = Restore::of_models(copy, [model.to_owned()].into(), expected);
     Ok(Outcome::Proven(Box::new(restore)))
 }
@@ -108,7 +108,6 @@ fn reads_all_files(facts: &Facts, model: &str, writer: &Reading) -> Result<bool,
     let Some(copy) = facts.targets_copy(CopyKind::BeforeUpdate) else {
         return Ok(false);
     };
-    let before = facts.trial(Trial::new(&Files::Copy(copy.clone()), &[facts.task.target]))?;
-    let before = before.step(0);
+    let before = facts.target_alone(&Files::Copy(copy.clone()))?;
     Ok(before.is_ok_and(|before| writer.reads_all_files(model, before)))
 }

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use super::proposal::{Judgement, survivors};
 use crate::data::evidence::{Facts, Stop};
 use crate::data::values::{
-    Amount, CopyId, Files, Hold, Loss, Reading, Restore, Start, Trial, does_not_start, merge,
+    Amount, CopyId, Files, Hold, Loss, Reading, Restore, Start, does_not_start, merge,
 };
 use crate::plans::data_policy::{OTHER_FILES, REPLICATED_WRITES};
 
@@ -62,8 +62,8 @@ fn check_names(facts: &Facts, models: &BTreeSet<String>) -> Result<(), Stop> {
 
 /// Returns what the target reads from the copy. Fails if it cannot read one of `models`.
 fn read_copy(facts: &Facts, copy: &CopyId, models: &BTreeSet<String>) -> Result<Reading, Stop> {
-    let trial = Trial::new(&Files::Copy(copy.clone()), &[facts.task.target]);
-    let reading = facts.trial(trial)?.step(0).map_err(does_not_start)?;
+    let reading = facts.target_alone(&Files::Copy(copy.clone()))?;
+    let reading = reading.map_err(does_not_start)?;
     // A file that the live process does not read either is no reason to refuse.
     let nothing = Reading::default();
     let mut losses = facts.counted().unwrap_or(&nothing).unread_by(reading);

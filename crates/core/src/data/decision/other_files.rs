@@ -212,8 +212,8 @@ fn add_trials<'a>(facts: &'a Facts, mut known: Rollback<'a>) -> Result<Option<Ro
         let (by_writer, by_target) = (trial(facts, &[writer])?, trial(facts, &[target])?);
         known.after_writer = by_writer.and_then(|it| it.stops.first());
         known.after_target = by_target.and_then(|it| it.stops.first());
-        if let Some(Ok(all)) = by_writer.map(|it| it.step(0))
-            && let Some(Ok(read)) = by_target.map(|it| it.step(0))
+        if let Some(Ok(all)) = by_writer.map(TrialOutcome::reading)
+            && let Some(Ok(read)) = by_target.map(TrialOutcome::reading)
         {
             let is_comparable =
                 |model: &str| !all.is_approximate(model) && !facts.layout.in_memory.contains(model);

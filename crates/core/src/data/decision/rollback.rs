@@ -19,8 +19,8 @@ use super::named_models::{covered_restorable, explicitly_named};
 use super::proposal::{Judgement, keep_files, survivors, uncounted_changes};
 use crate::data::evidence::{self, Evidence, Facts, Live, Situation, Stop};
 use crate::data::values::{
-    Amount, CopyId, CopyKind, Hold, Loss, Reading, Restore, Start, Unknown, does_not_start, merge,
-    models_of,
+    Amount, CopyId, CopyKind, Hold, Loss, Read, Reading, Restore, Start, Unknown, does_not_start,
+    merge, models_of,
 };
 
 pub(super) fn propose(facts: &Facts) -> Result<Judgement, Stop> {
@@ -159,7 +159,7 @@ fn written_without_route(
 fn restore_unreadable(
     facts: &Facts,
     copy: Option<&CopyId>,
-    target: Result<&Reading, &str>,
+    target: Read<'_>,
     unreadable: Vec<Loss>,
 ) -> Result<(Option<Restore>, Vec<Loss>), Stop> {
     let (models, unrestorable) = match (target, copy) {

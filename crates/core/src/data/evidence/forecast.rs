@@ -11,14 +11,10 @@ use super::facts::Facts;
 use super::questions::Stop;
 use super::trials::{compares_values, writer_then_target};
 use super::unreadable::shrunk_without_expiry;
-use crate::data::values::{Finding, Loss, Reading};
+use crate::data::values::{Finding, Loss, Read, Reading};
 
 /// Returns what a rollback would convert or lose, and how long its restart took.
-pub fn rollback(
-    facts: &Facts,
-    new: &Reading,
-    old: Result<&Reading, &str>,
-) -> Result<Vec<Finding>, Stop> {
+pub fn rollback(facts: &Facts, new: &Reading, old: Read<'_>) -> Result<Vec<Finding>, Stop> {
     let Ok(old) = old else {
         return Ok(vec![Finding::RollbackWouldLose(Vec::new())]);
     };
@@ -26,7 +22,7 @@ pub fn rollback(
     // A file that was already unread before the update does not prevent a conversion. Without a live
     // count, the writer's trial shows those files, if it ran anyway.
     let before = match facts.counted() {
-        None if compares_values(facts) => writer_then_target(facts)?.step(0).ok(),
+        None if compares_values(facts) => writer_then_target(facts)?.writer,
         live => live,
     };
     let can_convert = |loss: &Loss| {
@@ -49,7 +45,7 @@ fn unread_by_old(facts: &Facts, new: &Reading, old: &Reading) -> Result<Vec<Loss
         if loss.all_items(|model, item| new.may_expire(model, item))
             && let again =
                 facts.confirming_trial(&[facts.task.target, facts.writer], &loss.model)?
-            && let (Ok(later), Ok(old_again)) = (again.step(0), again.step(1))
+            && let [Ok(later), Ok(old_again)] = again.readings()
         {
             losses.extend(shrunk_without_expiry(new, old, later).loss(&loss.model, old_again));
         } else {

@@ -40,14 +40,15 @@ pub(super) use self::file_risks::{Risk, Rollback, collapsed, filled_entries};
 pub(super) use self::questions::{Question, Stop};
 pub(super) use self::restore_cost::cost_of_restore;
 pub(super) use self::situation::Situation;
-use self::trials::{compares_values, forecasts_rollback, target_trial, writer_then_target};
+use self::trials::{
+    TargetTrial, compares_values, forecasts_rollback, target_trial, writer_then_target,
+};
 pub(super) use self::without_trial::{lost_with_process, unrehearsed};
-use crate::data::values::{Finding, Hold, Loss, Reading, TrialOutcome, Unknown, models_of};
+use crate::data::values::{Finding, Hold, Loss, Read, Reading, Unknown, models_of};
 use crate::plans::version;
 
 pub(super) struct Evidence<'a> {
-    /// What the target reads, or how it failed.
-    pub target: Result<&'a Reading, &'a str>,
+    pub target: Read<'a>,
     pub shortfall: unreadable::Shortfall,
     pub findings: Vec<Finding>,
 }
@@ -66,8 +67,8 @@ impl Evidence<'_> {
 
 /// Tries the target on the files.
 pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
-    let (trial, step) = target_trial(facts)?;
-    let target = match (trial.step(step), trial.torn.first()) {
+    let trial = target_trial(facts)?;
+    let target = match (trial.target, trial.torn.first()) {
         (Ok(reading), _) => reading,
         (Err(_), Some(model)) => return Err(hold_for_torn(model)),
         (Err(failure), None) => {
@@ -79,12 +80,12 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
         }
     };
     let mut findings = Vec::from_iter(check_version(facts.task.version.as_deref(), target)?);
-    let mut shortfall = unreadable::find(facts, target, &trial.torn)?;
+    let mut shortfall = unreadable::find(facts, target, trial.torn)?;
     if forecasts_rollback(facts) {
-        findings.extend(forecast::rollback(facts, target, trial.step(step + 1))?);
+        findings.extend(forecast::rollback(facts, target, trial.rollback)?);
     }
     if compares_values(facts) {
-        findings.extend(uncompared(writer_then_target(facts)?));
+        findings.extend(uncompared(&writer_then_target(facts)?));
     }
     // A torn file proves nothing. An update is checked again after its restart, when it can still be
     // undone, but a rollback would replace a healthy process.
@@ -136,8 +137,8 @@ fn check_version(expected: Option<&str>, target: &Reading) -> Result<Option<Find
 }
 
 /// Reports the values that the trial of both binaries could not compare.
-fn uncompared(pair: &TrialOutcome) -> Vec<Finding> {
-    let (Ok(writer), Ok(_)) = (pair.step(0), pair.step(1)) else {
+fn uncompared(pair: &TargetTrial<'_>) -> Vec<Finding> {
+    let (Some(writer), Ok(_)) = (pair.writer, pair.target) else {
         return vec![Finding::ValuesNotCompared];
     };
     let unlisted = writer.unlisted().into_iter();

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use super::facts::Facts;
 use crate::base::digest::Digest;
-use crate::data::values::{CopyId, Files, Hold, Reading, Trial, TrialOutcome};
+use crate::data::values::{CopyId, Files, Hold, Read, Reading, Trial, TrialOutcome};
 use crate::plans::data_policy::OTHER_FILES;
 
 /// A fact that the decision needs.
@@ -59,6 +59,12 @@ impl Facts {
         }
     }
 
+    /// Returns what the target reads if it runs alone on these files.
+    pub(crate) fn target_alone(&self, files: &Files) -> Result<Read<'_>, Stop> {
+        let trial = Trial::new(files, &[self.task.target]);
+        Ok(self.trial(trial)?.reading())
+    }
+
     /// Returns a further trial after a shortfall in `model`. If it fails, the refusal does
     /// not advise skipping trials.
     pub(crate) fn confirming_trial(
@@ -84,7 +90,8 @@ impl Facts {
     }
 
     fn shows_shortfall(&self, outcome: &TrialOutcome) -> bool {
-        let before = self.counted().or(outcome.step(0).ok());
+        let [first] = outcome.readings();
+        let before = self.counted().or(first.ok());
         let mut losses = Vec::new();
         for read in outcome.steps.iter().flatten() {
             losses.extend(self.earlier.clone().unwrap_or_default().damaged_by(read));

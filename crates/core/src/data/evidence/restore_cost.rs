@@ -33,17 +33,17 @@ pub fn cost_of_restore<'a>(
     };
     let (both, writer) = ([facts.task.target, facts.writer], [facts.writer]);
     let on_copy = hashing(&Files::Copy(copy.clone()), &both)?;
-    let target_on_copy = on_copy.step(0).map_err(does_not_start)?;
-    let writer_on_copy = on_copy.step(1).ok();
+    let [target_on_copy, writer_on_copy] = on_copy.readings();
+    let target_on_copy = target_on_copy.map_err(does_not_start)?;
     // Without the writer's reading of the copy, a trial on the files has nothing to be compared with.
     let writer_on_files = match writer_on_copy {
-        Some(_) => hashing(&facts.files(), &writer)?.step(0).ok(),
-        None => None,
+        Ok(_) => hashing(&facts.files(), &writer)?.reading().ok(),
+        Err(_) => None,
     };
     let changed = facts.changed_since(copy)?;
 
     let live = facts.counted();
-    let by_writer = writer_on_copy.zip(writer_on_files);
+    let by_writer = writer_on_copy.ok().zip(writer_on_files);
     let mut losses = Vec::new();
     for model in models.intersection(&changed) {
         if !is_proven_equal(live, model, target_on_copy, by_writer) {

@@ -1,15 +1,21 @@
 //! Chooses which binaries a trial runs on its scratch copy, and in which order.
-//!
-//! | Case | The target's trial |
-//! |---|---|
-//! | An update's rehearsal compares values, and the writer's start keeps the verified files intact | Writer, target, writer |
-//! | Any other rehearsal of an update to another binary | Target, writer |
-//! | Otherwise | Target |
+
+use std::collections::BTreeSet;
 
 use super::facts::Facts;
 use super::questions::Stop;
 use super::situation::Situation;
-use crate::data::values::{Loss, Reading, Trial, TrialOutcome};
+use crate::data::values::{Loss, Read, Reading, Trial};
+
+/// What the target read in a trial, and what the writer read on the same copy.
+pub struct TargetTrial<'a> {
+    /// `None` unless the writer ran first, and started.
+    pub writer: Option<&'a Reading>,
+    pub target: Read<'a>,
+    /// The writer on the files that the target has saved. It runs only if `forecasts_rollback`.
+    pub rollback: Read<'a>,
+    pub torn: &'a BTreeSet<String>,
+}
 
 /// In the rehearsal of an update, the old binary runs after the new one, to forecast a rollback.
 pub fn forecasts_rollback(facts: &Facts) -> bool {
@@ -25,17 +31,24 @@ pub fn compares_values(facts: &Facts) -> bool {
 }
 
 /// Returns the trial in which the target runs on the files that the writer has just read and saved.
-pub fn writer_then_target(facts: &Facts) -> Result<&TrialOutcome, Stop> {
+pub fn writer_then_target(facts: &Facts) -> Result<TargetTrial<'_>, Stop> {
     let mut trial = Trial::new(&facts.files(), &[facts.writer, facts.task.target]);
     trial.digests.clone_from(&facts.layout.hashable);
     if forecasts_rollback(facts) && compares_values(facts) {
         trial.binaries.push(facts.writer);
     }
-    facts.trial(trial)
+    let outcome = facts.trial(trial)?;
+    let [writer, target, rollback] = outcome.readings();
+    Ok(TargetTrial {
+        writer: writer.ok(),
+        target,
+        rollback,
+        torn: &outcome.torn,
+    })
 }
 
-/// Returns a trial of the target, and the target's step in it.
-pub fn target_trial(facts: &Facts) -> Result<(&TrialOutcome, usize), Stop> {
+/// Returns a trial in which the target runs on intact files.
+pub fn target_trial(facts: &Facts) -> Result<TargetTrial<'_>, Stop> {
     // One trial is enough, unless the writer's own start fails or damages the files.
     if forecasts_rollback(facts) && compares_values(facts) && facts.situation == Situation::Verified
     {
@@ -45,11 +58,18 @@ pub fn target_trial(facts: &Facts) -> Result<(&TrialOutcome, usize), Stop> {
         // `decision::survivors` finds those that the target does keep.
         let is_in_memory = |loss: &Loss| facts.layout.in_memory.contains(&loss.model);
         let is_intact = |writer: &Reading| earlier.damaged_by(writer).iter().all(is_in_memory);
-        if pair.step(0).is_ok_and(is_intact) {
-            return Ok((pair, 1));
+        if pair.writer.is_some_and(is_intact) {
+            return Ok(pair);
         }
     }
     let mut binaries = vec![facts.task.target];
     binaries.extend(forecasts_rollback(facts).then_some(facts.writer));
-    Ok((facts.trial(Trial::new(&facts.files(), &binaries))?, 0))
+    let outcome = facts.trial(Trial::new(&facts.files(), &binaries))?;
+    let [target, rollback] = outcome.readings();
+    Ok(TargetTrial {
+        writer: None,
+        target,
+        rollback,
+        torn: &outcome.torn,
+    })
 }

@@ -67,11 +67,11 @@ fn classify<'a>(
         return Ok((Case::WriterReads(target, Some(target)), BTreeSet::new()));
     }
     let trial = writer_then_target(facts)?;
-    let case = match (trial.step(0), facts.counted()) {
-        (Ok(writer), _) => Case::WriterReads(writer, trial.step(1).ok()),
-        (Err(_), None) => Case::NoOtherReader,
-        (Err(_), Some(_)) if facts.is_rehearsal() && facts.task.is_rollback => Case::AwaitsDrain,
-        (Err(_), Some(live)) => Case::OnlyLiveCount(live),
+    let case = match (trial.writer, facts.counted()) {
+        (Some(writer), _) => Case::WriterReads(writer, trial.target.ok()),
+        (None, None) => Case::NoOtherReader,
+        (None, Some(_)) if facts.is_rehearsal() && facts.task.is_rollback => Case::AwaitsDrain,
+        (None, Some(live)) => Case::OnlyLiveCount(live),
     };
     Ok((case, trial.torn.clone()))
 }
@@ -205,7 +205,7 @@ fn read_newest_copy(facts: &Facts) -> Result<Option<&Reading>, Stop> {
         return Ok(None);
     };
     let trial = Trial::new(&Files::Copy(copy.id.clone()), copy.binary.as_slice());
-    Ok(facts.trial(trial)?.step(0).ok())
+    Ok(facts.trial(trial)?.reading().ok())
 }
 
 /// Returns the records that the writer read and the target, which ran next, did not.
@@ -225,8 +225,8 @@ fn compare(facts: &Facts, writer: &Reading, target: &Reading) -> Result<Vec<Loss
         // Records can expire between the two steps. If so, the writer no longer reads them either.
         // Clients may have written new ones since, so the target gets newer files too.
         if loss.all_items(|model, item| writer.may_expire(model, item))
-            && let Ok(writer_again) = read_again(facts.writer)?.step(0)
-            && let Ok(target_again) = read_again(facts.task.target)?.step(0)
+            && let Ok(writer_again) = read_again(facts.writer)?.reading()
+            && let Ok(target_again) = read_again(facts.task.target)?.reading()
         {
             let expected = shrunk_without_expiry(writer, target, writer_again);
             losses.extend(expected.loss(&loss.model, target_again));

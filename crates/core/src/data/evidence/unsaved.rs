@@ -8,7 +8,7 @@
 use super::facts::Facts;
 use super::questions::{Question, Stop};
 use super::situation::Situation;
-use crate::data::values::{Amount, Hold, Loss, Reading, Trial, Unknown};
+use crate::data::values::{Amount, Hold, Loss, Reading, Unknown};
 
 /// How many saves a rehearsal awaits while clients could explain the shortfall. A record that replaces
 /// a deleted one right after a save leaves the same counts as one that is never saved.
@@ -147,8 +147,8 @@ fn confirm(facts: &Facts, mut held: Reading, target: &Reading) -> Result<Vec<Los
         return Err(Stop::Ask(Question::AfterSave));
     }
     // The target may have followed the writer in its trial, and the writer's start may drop records.
-    let alone = facts.trial(Trial::new(&facts.files(), &[facts.task.target]))?;
-    let mut losses = held.losses(alone.step(0).unwrap_or(target));
+    let alone = facts.target_alone(&facts.files())?;
+    let mut losses = held.losses(alone.unwrap_or(target));
     for loss in &mut losses {
         if let Amount::Records {
             is_unsaved, total, ..

@@ -203,7 +203,7 @@ pub(super) async fn excuse_sealed(
             Err(why @ Unknown::Failed { .. }) => return Err(why),
             outcome => outcome.unwrap_or_default(),
         };
-        if !outcome.step(0).is_ok_and(|it| it.sealed.contains(&model)) {
+        if !outcome.reading().is_ok_and(|it| it.sealed.contains(&model)) {
             return Ok(verdict);
         }
     }

@@ -136,7 +136,7 @@ async fn read_sources(
                 Err(why @ Unknown::Failed { .. }) if is_harmless => return Err(why),
                 outcome => outcome.unwrap_or_default(),
             };
-            let control = outcome.step(0).ok();
+            let control = outcome.reading().ok();
             part.control = control.map(|it| it.only(|model| shrunk.contains(model)));
             // Expiry must not fail a rollback or a restart, on a host that cannot run the trial.
             let is_rollback = restart.task.is_rollback && !restart.is_rollback_withdrawn(binary);
@@ -188,7 +188,7 @@ async fn read(
     match host.trial(&restart.task, &trial).await {
         Ok(mut outcome) => match outcome.torn.pop_first() {
             Some(model) => Err(Unknown::Torn { model }),
-            None => Ok(outcome.step(0).ok().cloned()),
+            None => Ok(outcome.reading().ok().cloned()),
         },
         Err(why) if why.may_pass() && !is_waived(restart, &why) => Err(why),
         Err(_) => Ok(None),

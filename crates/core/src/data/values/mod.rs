@@ -27,5 +27,5 @@ pub(super) use self::reasons::{Action, Consent, Finding, Hold, does_not_start};
 pub(super) use self::start::{Restore, Start};
 pub(super) use self::status::{DataStatus, LossCause, LostData};
 pub(super) use self::task::DataTask;
-pub(super) use self::trial::{Conversion, Converted, Files, Trial, TrialOutcome};
+pub(super) use self::trial::{Conversion, Converted, Files, Read, Trial, TrialOutcome};
 pub(super) use self::unknown::Unknown;

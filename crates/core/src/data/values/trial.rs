@@ -70,11 +70,21 @@ impl Trial {
     }
 }
 
+/// What one binary read in a trial, or how it failed.
+pub type Read<'a> = Result<&'a Reading, &'a str>;
+
 impl TrialOutcome {
-    pub fn step(&self, index: usize) -> Result<&Reading, &str> {
-        match self.steps.get(index) {
+    /// Returns what each binary read, in the order of `Trial::binaries`.
+    pub fn readings<const N: usize>(&self) -> [Read<'_>; N] {
+        std::array::from_fn(|index| match self.steps.get(index) {
             Some(step) => step.as_ref().map_err(String::as_str),
             None => Err("was not started"),
-        }
+        })
+    }
+
+    /// Returns what the binary of a trial with one binary read.
+    pub fn reading(&self) -> Read<'_> {
+        let [only] = self.readings();
+        only
     }
 }

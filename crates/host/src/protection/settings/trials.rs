@@ -153,6 +153,6 @@ impl Session<'_> {
         let steps = vec![Step { release, launch }];
         let job = self.trial_job(task, &trial, location, steps).await?;
         let outcome: TrialOutcome = self.protector.helper.run(Job::Trial(Box::new(job))).await?;
-        Ok(outcome.step(0).err().map(str::to_owned))
+        Ok(outcome.reading().err().map(str::to_owned))
     }
 }
