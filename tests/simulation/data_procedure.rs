@@ -20,6 +20,14 @@ use aegis_updates_testbed::simulation::data::database::{Conduct, Harm, VAULT, Wr
 use aegis_updates_testbed::simulation::data::host::{ModelHost, complete};
 use aegis_updates_testbed::simulation::random::Random;
 use aegis_updates_testbed::simulation::world::World;
+use serde_json::{Value, json};
+
+/// Changes the records in their stored form.
+fn edit_records(host: &mut ModelHost<'_>, edit: impl FnOnce(&mut Value)) {
+    let mut stored = json!(host.host.data.records);
+    edit(&mut stored);
+    host.host.data.records = serde_json::from_value(stored).unwrap();
+}
 
 /// Runs `test` on a drained host. The release "bad" drops a key, but not in trials.
 fn with_host(config: DataConfig, test: impl FnOnce(&mut ModelHost<'_>)) {
@@ -181,7 +189,7 @@ fn restore_that_would_restore_nothing_is_refused() {
             let task = restore_after_update(host, model);
             // A running model database is always countable.
             host.host.model.running = None;
-            host.host.data.records.is_uncountable = is_uncountable;
+            edit_records(host, |it| it["is_uncountable"] = json!(is_uncountable));
             let hold = complete(procedure::rehearse(host, &task)).unwrap_err();
             assert!(matches!(hold, Hold::NothingToRestore { .. }), "{hold}");
         });
@@ -203,7 +211,7 @@ fn only_the_verified_binary_turns_the_checks_off() {
             let refusal = complete(procedure::rehearse(host, &update_to("new"))).err();
             let expected = is_countable.then_some(Hold::NotRehearsed(Unknown::NotCountable));
             assert_eq!(refusal, expected);
-            assert_eq!(host.host.data.records.is_uncountable, !is_countable);
+            assert_eq!(host.host.data.records.is_uncountable(), !is_countable);
         });
     }
 }
@@ -232,14 +240,14 @@ fn counted_database_without_routes_needs_one_skipped_rehearsal() {
     let (mut task, mut reading) = (update_to("good"), None);
     with_host(DataConfig::default(), |host| {
         run(host, &task);
-        reading = host.host.data.records.last_reading.take();
+        reading = host.host.data.records.last_reading().cloned();
     });
     let config = DataConfig {
         is_countable: false,
         ..DataConfig::default()
     };
     with_host(config, |host| {
-        host.host.data.records.last_reading = reading;
+        edit_records(host, |it| it["last_reading"] = json!(reading));
         let refusal = complete(procedure::rehearse(host, &task)).unwrap_err();
         assert_eq!(refusal, Hold::NotRehearsed(Unknown::NotCountable));
         task.policy.skip_rehearsal = true;
@@ -273,9 +281,14 @@ fn restored_model_must_be_complete() {
 #[test]
 fn next_update_clears_a_refused_rollback() {
     with_host(DataConfig::default(), |host| {
-        host.host.data.records.refused_rollback = Some(Hold::Missing(Vec::new()));
+        edit_records(host, |it| {
+            it["refused_rollback"] = json!(Hold::Missing(Vec::new()))
+        });
         complete(procedure::rehearse(host, &update_to("good"))).unwrap();
-        assert_eq!(host.host.data.records.refused_rollback, None);
+        assert_eq!(
+            json!(host.host.data.records).get("refused_rollback"),
+            Some(&Value::Null)
+        );
     });
 }
 
@@ -302,7 +315,7 @@ fn restore_keeps_its_source() {
         restart(host, &task);
         verify(host).unwrap();
         // Makes c-2 spare, like the files that a lossless rollback replaced.
-        host.host.data.records.retained.clear();
+        edit_records(host, |it| it["retained"] = json!({}));
         task.policy.restore_copy = Some(CopyId::numbered(2));
         restart(host, &task);
         verify(host).unwrap();

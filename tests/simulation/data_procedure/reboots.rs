@@ -57,7 +57,7 @@ fn secret_written_during_the_drain_is_exported_or_reported() {
             }
             let data = &host.host.data;
             assert_eq!(
-                data.records.carry.has_changed(data.vault_written_at),
+                data.records.carry().has_changed(data.vault_written_at),
                 !is_refreshed
             );
             crash(host);

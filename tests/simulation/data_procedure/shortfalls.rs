@@ -102,7 +102,10 @@ fn record_that_the_stop_lost_is_reported_and_the_node_serves() {
             run(host, &update_to("good"))[..],
             [Finding::Lost(_)]
         ));
-        assert_eq!(host.host.data.records.retained[&CopyId::numbered(1)], None);
+        assert_eq!(
+            host.host.data.records.retained()[&CopyId::numbered(1)],
+            None
+        );
     });
 }
 

@@ -86,7 +86,7 @@ fn rollback_restores_the_copy_wherever_the_daemon_is_killed() {
                 );
                 assert_eq!(data.files, before.data.files, "{case}");
                 assert_eq!(data.promises.violations, [], "{case}");
-                assert_eq!(data.records.restart, None, "{case}");
+                assert_eq!(data.records.restart(), None, "{case}");
                 assert!(is_in_a_copy(host, 99), "{case}");
                 // A later rollback would restore it again.
                 assert_eq!(host.host.copied_binaries().count(), 0, "{case}");
@@ -129,10 +129,7 @@ fn interrupt_restore(host: &mut ModelHost<'_>) -> (DataTask, CopyId) {
     serve(host, Checks::Counted);
     let rollback = requested_rollback(old);
     host.protect(&rollback).unwrap();
-    let restart = host.host.data.records.restart.as_mut().unwrap();
-    restart.restores = restart.pending.take().unwrap().start.restores;
-    restart.unfinished.clone_from(&restart.restores);
-    (restart.started, restart.restores_backup) = (Some(old), true);
+    host.host.data.records.record_start(None, None);
     (rollback, copy)
 }
 
@@ -197,10 +194,7 @@ fn cancelled_restore_is_neither_expected_nor_reported() {
         let task = restore_after_update(host, "keys");
         host.host.data.has_own_log = true;
         restart(host, &task);
-        assert_eq!(
-            host.host.data.records.restart.as_ref().unwrap().restores,
-            []
-        );
+        assert_eq!(host.host.data.records.restart().unwrap().restores(), []);
         let findings = verify(host).unwrap();
         assert!(
             !findings

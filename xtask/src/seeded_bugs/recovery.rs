@@ -27,8 +27,8 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     patch(
         "fence-never-ends",
         "crates/core/src/data/decision/fence/end.rs",
-        "if !self.unfinished.is_empty() ||",
-        "if PLANTED || !self.unfinished.is_empty() ||",
+        "if !self.is_restored()",
+        "if PLANTED || !self.is_restored()",
     ),
     // R18: `status` does not show that clients are shut out.
     patch(
@@ -102,8 +102,8 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     patch(
         "import-skipped",
         "crates/core/src/data/procedure/carry.rs",
-        "if self.records.carry.is_import_due {",
-        "if self.records.carry.is_import_due && !PLANTED {",
+        "if self.records.carry().is_import_due {",
+        "if self.records.carry().is_import_due && !PLANTED {",
     ),
     // R6: a new listener vouches for the time before its start.
     patch(

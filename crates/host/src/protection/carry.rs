@@ -28,7 +28,7 @@ use crate::system::wall_clock::unix_ms;
 pub async fn remaining_export(helper: &Helper) -> Option<String> {
     let path = paths(helper).into_iter().find(|path| path.exists())?;
     let records = State::load(helper).await.ok().map(|it| it.records);
-    let is_overdue = records.is_none_or(|it| it.carry.is_import_due && it.restart.is_none());
+    let is_overdue = records.is_none_or(|it| it.carry().is_import_due && it.restart().is_none());
     is_overdue.then(|| {
         format!(
             "{} holds secrets or shield settings that are not imported yet. The daemon imports them once the \
@@ -86,7 +86,7 @@ impl Session<'_> {
         if mode == ExportMode::Probe {
             return Ok(probe(aegis, vault).await);
         }
-        let (carry, earlier) = (&self.state.records.carry, Carried::read(helper).await?);
+        let (carry, earlier) = (self.state.records.carry(), Carried::read(helper).await?);
         let (carried, exported) = earlier.renew(aegis, vault, mode, carry).await?;
         // Its successor would have responded with nothing.
         if !self.running.is_some_and(ProcessIdentity::is_running) {
@@ -107,7 +107,7 @@ impl Session<'_> {
             let fence = control.fence();
             let is_fenced = || fence.is_some() && control.fence() == fence;
             imported = match aegis.import_secrets(&carried.secrets, is_fenced).await {
-                Ok(replaced) if self.state.records.carry.is_from_stop => {
+                Ok(replaced) if self.state.records.carry().is_from_stop => {
                     keep_replaced(&self.protector.helper, [&carried.replaced, &replaced]).await
                 }
                 result => result.map(drop),
@@ -116,7 +116,7 @@ impl Session<'_> {
             let refusal = imported.clone().err().filter(|why| !why.is_interruption());
             self.protector.memory.import_refusal.send_replace(refusal);
             // A node may return to rotation with a sealed vault, and needs its shield by then.
-            if imported != Err(Unknown::sealed()) || self.state.records.restart.is_none() {
+            if imported != Err(Unknown::sealed()) || self.state.records.restart().is_none() {
                 imported.clone()?;
             }
             parts.secrets = carried.secrets.0.len() as u64;
@@ -185,14 +185,14 @@ impl Protector {
         session.process().await?;
         // The export stays until the next stop is certain to make another.
         let is_armed = self.arm_stop_unit(session.running).await;
-        let is_needed = self.needs_export(&session.state.records.carry) || !is_armed;
+        let is_needed = self.needs_export(session.state.records.carry()) || !is_armed;
         if let Some(launch) = session
             .state
             .last_launch()
             .filter(|_| holder.is_none() && session.running.is_some())
         {
             let directory = session.location().map(|it| it.path);
-            session.state.records.carry.keeps_secrets =
+            session.state.records.carry_mut().keeps_secrets =
                 aegis.keeps_secrets(launch, directory.as_deref()).await;
             session.persist().await?;
         }

@@ -88,12 +88,10 @@ impl Session<'_> {
     pub(super) async fn adopt_first_administrator(&self) {
         let records = &self.state.records;
         let was_open = records
-            .restart
-            .as_ref()
-            .is_some_and(|it| !it.origin.refused_login)
+            .restart()
+            .is_some_and(|it| !it.origin().refused_login)
             && records
-                .last_reading
-                .as_ref()
+                .last_reading()
                 .is_some_and(|it| !it.has_records(USERS.name));
         if was_open
             && let Ok(aegis) = self.protector.adapter.as_aegis()
@@ -116,12 +114,12 @@ impl Session<'_> {
 
     pub(super) fn known_items(&self) -> KnownItems {
         let records = &self.state.records;
-        let restart = records.restart.as_ref();
-        let origin = restart.and_then(|it| Some(&it.origin.reading.as_ref()?.0));
-        let restores = restart.into_iter().flat_map(|it| &it.restores);
+        let restart = records.restart();
+        let origin = restart.and_then(|it| Some(&it.origin().reading.as_ref()?.0));
+        let restores = restart.into_iter().flat_map(|it| it.restores());
         let restored = restores.flat_map(|it| &it.expected);
         let mut known = KnownItems::default();
-        for reading in restored.chain(origin).chain(&records.last_reading) {
+        for reading in restored.chain(origin).chain(records.last_reading()) {
             known.add(reading);
         }
         known
@@ -179,10 +177,10 @@ impl Session<'_> {
     }
 
     fn server(&self) -> Server {
-        let restart = self.state.records.restart.as_ref();
+        let restart = self.state.records.restart();
         Server::Live {
             started_unix_ms: self.started_unix_ms().unwrap_or_else(unix_ms),
-            has_copy: restart.is_some_and(|it| it.started.is_some() && it.origin.copy.is_some()),
+            has_copy: restart.is_some_and(|it| it.origin().copy.is_some()),
         }
     }
 

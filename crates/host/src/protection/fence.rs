@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::fence::{Cause, Review, Terms, review};
-use aegis_updates_core::data::reading::Amount;
 use aegis_updates_core::data::replication::Note;
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::HealthProbe;
@@ -115,15 +114,9 @@ impl Protector {
 
     /// Whether the last comparison failed only because the database refused to serve some data.
     pub async fn lacks_only_access(&self) -> bool {
-        let restart = State::load(&self.helper).await.map(|it| it.records.restart);
-        let missing = restart
-            .ok()
-            .flatten()
-            .map_or_else(Vec::new, |it| it.missing);
-        !missing.is_empty()
-            && missing
-                .iter()
-                .all(|it| matches!(it.amount, Amount::NotServed { .. }))
+        let state = State::load(&self.helper).await.ok();
+        let restart = state.as_ref().and_then(|it| it.records.restart());
+        restart.is_some_and(|it| !it.missing().is_empty() && it.lacks_only_access())
     }
 
     /// Lets the unit's `ExecStop=` reach a verified database. An unverified one must take no write,

@@ -207,7 +207,7 @@ impl Protector {
                 let is_skipped = findings
                     .iter()
                     .any(|it| matches!(it, Finding::NotCompared(_)));
-                if has_started && !is_skipped && session.state.records.last_reading.is_some() {
+                if has_started && !is_skipped && session.state.records.last_reading().is_some() {
                     outcome.notes.push(CHECKED.to_owned());
                 }
                 let removed = session.take_removed().await;
@@ -240,7 +240,7 @@ impl Protector {
             Ok(it)
         });
         match &result {
-            Ok(_) if session.state.records.rehearsed.is_some() => record("passed"),
+            Ok(_) if session.state.records.survivors(task.target).is_some() => record("passed"),
             Err(
                 Hold::RefusesLogin
                 | Hold::WouldLose { .. }
@@ -316,8 +316,7 @@ impl Protector {
     pub async fn check_whole_copy(&self) -> Result<(), Failure> {
         let mut session = Session::open(self).await.map_err(Hold::Failed)?;
         session.process().await.map_err(Hold::Failed)?;
-        let records = session.load().await.map_err(Hold::Failed)?;
-        let checked = procedure::check_room(&mut session, &records, 2).await;
+        let checked = procedure::check_room(&mut session, 2).await;
         checked.map_err(|why| Hold::Failed(why).into())
     }
 

@@ -79,7 +79,7 @@ impl Protector {
         };
         // If the sandbox hides the directory, only a survey of all files would show a change.
         if let Some(Ok(written)) = session.location().map(|it| vault_written_in(&it.path))
-            && session.state.records.carry.has_changed(written)
+            && session.state.records.carry().has_changed(written)
         {
             procedure::export_for_reboot(&mut session).await?;
         }

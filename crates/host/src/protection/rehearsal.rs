@@ -49,12 +49,11 @@ impl Session<'_> {
         });
         let secrets = secrets.unwrap_or(0);
         let keeps_vault = records
-            .rehearsed
-            .iter()
-            .any(|it| it.1.contains(VAULT_MODEL));
+            .survivors(task.target)
+            .is_some_and(|it| it.contains(VAULT_MODEL));
         let needs_import = secrets > 0 && !keeps_vault && !task.policy.accepts(VAULT_MODEL);
         let has_users = records
-            .last_reading
+            .last_reading()
             .iter()
             .any(|it| it.has_records(USERS.name));
         if seen.refuses_login && has_users && needs_import && !task.is_rollback {

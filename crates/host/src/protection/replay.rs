@@ -143,7 +143,7 @@ impl Protector {
     /// for less time. Returns whether clients will wait.
     pub async fn prepare_listener(&self) -> Result<bool, Unknown> {
         let mut session = Session::open(self).await?;
-        if !self.adapter.can_refuse_clients() || session.state.records.is_uncountable {
+        if !self.adapter.can_refuse_clients() || session.state.records.is_uncountable() {
             return Ok(false);
         }
         let listener = match session.state.restart_coverage.clone() {

@@ -117,10 +117,10 @@ impl<'a> Session<'a> {
         memory.settings.send_replace(self.stored.settings.clone());
         // `carry` tracks the export of what the database holds only in memory. The background task
         // that imports it after a crash must not see it during a restart, where `verify` imports it.
-        let carry =
-            (records.restart.is_none() && !records.is_uncountable).then(|| records.carry.clone());
+        let carry = (records.restart().is_none() && !records.is_uncountable())
+            .then(|| records.carry().clone());
         memory.carry.send_replace(carry);
-        let next_expiry = records.next_expiry_unix_ms.unwrap_or(u64::MAX);
+        let next_expiry = records.next_expiry_unix_ms().unwrap_or(u64::MAX);
         memory.next_expiry.send_replace(next_expiry);
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::copy::CopyId;
 use aegis_updates_core::data::reading::{Count, Reading};
-use aegis_updates_core::data::records::{Origin, Records, Restart};
+use aegis_updates_core::data::records::{Origin, Records};
 use aegis_updates_core::data::replication::RowGaps;
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::DataTask;
@@ -129,8 +129,9 @@ impl Stored {
         for baseline in self.copies.iter().chain(&self.last_known).chain(restart) {
             state.record_launch(baseline.binary, baseline.launch.clone());
             state.replicates = baseline.replicates;
-            state.records.writer = Some(baseline.binary);
-            state.records.last_reading = Some(baseline.reading());
+            state
+                .records
+                .record_writer(baseline.binary, Some(&baseline.reading()));
         }
         if let Some(old) = self.restart {
             // No client was shut out, so neither the count nor a copy is known to be current.
@@ -148,11 +149,13 @@ impl Stored {
                 .last_known
                 .map(|it| it.binary)
                 .filter(|_| old.is_started);
-            state.records.restart = Some(Restart {
-                started: is_done.then_some(old.task.target).or(earlier_start),
-                accepted: old.task.policy.accept_loss.clone(),
-                ..Restart::new(origin, old.task)
-            });
+            let accepted = old.task.policy.accept_loss.clone();
+            state
+                .records
+                .begin_attempt(&old.task, origin, true, accepted);
+            if let Some(binary) = is_done.then_some(old.task.target).or(earlier_start) {
+                state.records.record_unverified(binary, Vec::new());
+            }
         }
         if let Some(old) = self.whole_restore {
             old.migrate(&mut state.records);
@@ -163,19 +166,16 @@ impl Stored {
 
 impl OldWholeRestore {
     fn migrate(self, records: &mut Records) {
-        let task = records.restart.as_ref().map(|restart| restart.task.clone());
+        let task = records.restart().map(|restart| restart.task().clone());
         let task = task.filter(|task| task.target == self.binary);
         // Otherwise the start finds the copy itself.
         if task.is_none() && !self.has_begun {
             return;
         }
         let task = task.unwrap_or_else(|| DataTask::recovery(self.binary));
-        let restart = records.plan_whole_restore(&task, &self.copy);
-        if let Some(pending) = restart.pending.take_if(|_| self.has_begun) {
-            restart.unfinished.clone_from(&pending.start.restores);
-            restart.restores = pending.start.restores;
-            restart.origin = Origin::uncounted(self.binary);
-            (restart.started, restart.restores_backup) = (Some(self.binary), true);
+        records.plan_whole_restore(&task, &self.copy, None);
+        if self.has_begun {
+            records.record_start(None, None);
         }
     }
 }
@@ -234,10 +234,10 @@ mod tests {
         });
         let state = Stored::deserialize(file).unwrap().migrate();
         assert_eq!(state.launch_of(old).unwrap().arguments, ["-d", "/data"]);
-        let restart = state.records.restart.as_ref().unwrap();
-        let (reading, fence) = restart.origin.reading.as_ref().unwrap();
+        let restart = state.records.restart().unwrap();
+        let (reading, fence) = restart.origin().reading.as_ref().unwrap();
         assert_eq!((reading.total("keys"), reading.models.len()), (Some(7), 1));
-        assert_eq!((restart.started, fence), (Some(new), &None));
+        assert_eq!((restart.last_binary(), fence), (new, &None));
 
         let written = serde_json::to_value(&state).unwrap();
         assert_eq!(Stored::deserialize(written).unwrap().migrate(), state);

@@ -59,7 +59,7 @@ async fn lock(helper: &Helper) -> Result<File, Unknown> {
 pub async fn is_planned(helper: &Helper) -> bool {
     State::load(helper)
         .await
-        .is_ok_and(|it| it.records.restart.is_some())
+        .is_ok_and(|it| it.records.restart().is_some())
 }
 
 /// Does nothing unless the database runs, and systemd is about to stop it. After a failure, the
@@ -86,7 +86,7 @@ pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), 
     let Stopped { mut carry, carried } = match carried::read(&path(helper)).await? {
         Some(earlier) => earlier,
         None => {
-            let mut carry = State::load(helper).await?.records.carry;
+            let mut carry = State::load(helper).await?.records.carry().clone();
             // The daemon reports these itself.
             carry.lost.clear();
             Stopped {
@@ -170,8 +170,9 @@ impl Session<'_> {
                 return Ok(());
             }
             carried.write(helper).await?;
-            carry.lost.append(&mut self.state.records.carry.lost);
-            self.state.records.carry = carry;
+            let current = self.state.records.carry_mut();
+            carry.lost.append(&mut current.lost);
+            *current = carry;
             self.persist().await?;
         }
         discard(helper).await

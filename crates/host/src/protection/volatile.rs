@@ -112,7 +112,7 @@ impl Protector {
         let models = models(&self.adapter, &launch).await;
         watch.next_count = Some(began + COUNT_INTERVAL.max(began.elapsed() * COUNT_PAUSE_FACTOR));
         let mut session = Session::open(self).await?;
-        let current = &mut session.state.records.carry;
+        let current = session.state.records.carry_mut();
         // A successor would have responded with nothing.
         let is_same = running_holder(carry).is_some_and(|it| running_holder(current) == Some(it));
         if let Some((holder, models)) = current.holder.as_mut().zip(models).filter(|_| is_same) {

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::base::digest::Digest;
-use crate::data::values::{CopyId, CopyInfo, CopyKind, REPLACED_KEPT_MS, Retained};
+use crate::data::values::{CopyId, CopyInfo, CopyKind, Retained};
 
 /// Allows two consecutive updates to both be rolled back.
 const BINARIES_KEPT: usize = 2;
@@ -46,24 +46,6 @@ pub fn unusable(copies: &[CopyInfo], reachable: Reachable, retained: &Retained) 
     let unusable = copies.iter().filter(|copy| !is_usable(copy));
     let unusable = unusable.filter(|copy| !retained.contains_key(&copy.id));
     unusable.map(|copy| copy.id.clone()).collect()
-}
-
-/// Returns when a copy expires by age, if it does.
-pub(crate) fn expires_unix_ms(copy: &CopyInfo, retained: &Retained) -> Option<u64> {
-    match retained.get(&copy.id) {
-        Some(until_ms) => *until_ms,
-        None => (copy.kind == CopyKind::Replaced)
-            .then(|| copy.created_unix_ms.saturating_add(REPLACED_KEPT_MS)),
-    }
-}
-
-/// Whether the copy may be deleted early to make room, because it holds nothing that was lost.
-/// A conversion can be repeated. A `Replaced` copy without a number is never spare: it may hold the
-/// writes that the restore of a `--back-up-data` copy discarded.
-pub(crate) fn is_spare(copy: &CopyInfo, retained: &Retained) -> bool {
-    (copy.kind == CopyKind::Converted
-        || copy.kind == CopyKind::Replaced && copy.id.number().is_some())
-        && !retained.contains_key(&copy.id)
 }
 
 #[cfg(test)]

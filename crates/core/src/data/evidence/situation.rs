@@ -1,18 +1,12 @@
 //! Names the situation that a node's data is in, which determines the files that can be trusted.
 //!
-//! | Phase of the restart | Clients since the origin's copy | Situation | Trusted files |
-//! |---|---|---|---|
-//! | None, `NotStarted`, `HalfRestored` or `Replaced` | | `Verified` | Live |
-//! | `Unverified` | Shut out by one unbroken fence | `Fenced` | The copy |
-//! | `Unverified` | May have written, or there is no copy | `Exposed` | Live |
-//!
 //! Only `Fenced` lets a copy replace the live files without consent, and it needs proof that no
 //! client has written. Any doubt yields `Exposed`.
 
 use std::collections::BTreeSet;
 
 use crate::base::digest::Digest;
-use crate::data::records::{Phase, Records};
+use crate::data::records::{Records, Restart};
 use crate::data::values::{CopyId, Fence, Loss, is_unbroken};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,33 +40,31 @@ impl Situation {
         target: Digest,
         in_memory: &BTreeSet<String>,
     ) -> Self {
-        let Some(restart) = &records.restart else {
-            return Self::Verified;
-        };
-        let started = match restart.phase() {
+        let restart = match records.restart() {
+            Some(Restart::Planned(_)) | None => return Self::Verified,
             // The restore of a `--back-up-data` copy gives a verified binary its own files back.
             // Half-restored files reach a decision only if it replaces all of them, or if their copy
             // is gone and they are all that is left: see `Step::require_repair`.
-            Phase::NotStarted | Phase::HalfRestored | Phase::Replaced => return Self::Verified,
-            Phase::Unverified { binary } => binary,
+            Some(restart) if restart.restores_backup() => return Self::Verified,
+            Some(restart) => restart,
         };
-        let mut missing = restart.missing.clone();
-        if records.carry.is_import_due {
+        let mut missing = restart.missing().to_vec();
+        if records.carry().is_import_due {
             // These records are not lost: the export still has them, and the next process gets them.
             missing.retain(|loss| !in_memory.contains(&loss.model));
         }
-        match &restart.origin.copy {
+        match &restart.origin().copy {
             Some((copy, then)) if is_unbroken(then.as_ref(), fence) => {
-                let is_retry = started == target && target != restart.origin.binary;
+                let is_retry = restart.last_binary() == target && target != restart.origin().binary;
                 Self::Fenced {
                     copy: copy.clone(),
-                    was_converted: records.has_converted(),
+                    was_converted: restart.has_converted(),
                     lost_by_target: if is_retry { missing } else { Vec::new() },
                 }
             }
             _ => Self::Exposed {
                 missing,
-                suspect: &restart.suspect - &restart.accepted,
+                suspect: restart.suspect() - restart.accepted(),
             },
         }
     }
@@ -94,9 +86,8 @@ impl Situation {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::records::{Origin, Restart};
+    use crate::data::records::tests::load;
     use crate::data::values::reading::Amount;
-    use crate::data::values::task::DataTask;
 
     #[test]
     fn copy_is_current_only_behind_an_unbroken_fence() {
@@ -122,20 +113,14 @@ mod tests {
             (Some(new), Some(""), "", old, exposed()),
             (Some(new), None, "a", old, exposed()),
         ] {
-            let origin = Origin {
-                copy: fence_of_copy.map(|name| (CopyId::numbered(1), fence(name))),
-                ..Origin::uncounted(old)
-            };
-            let records = Records {
-                restart: Some(Restart {
-                    started,
-                    missing: lost(),
-                    suspect: ["documents", "sql"].map(str::to_owned).into(),
-                    accepted: ["sql".to_owned()].into(),
-                    ..Restart::new(origin, DataTask::recovery(new))
-                }),
-                ..Records::default()
-            };
+            let copy = fence_of_copy.map(|name| (CopyId::numbered(1), fence(name)));
+            let records = load(serde_json::json!({
+                "origin": { "binary": old, "copy": copy },
+                "started": started,
+                "missing": lost(),
+                "suspect": ["documents", "sql"],
+                "accepted": ["sql"],
+            }));
             let now = fence(fence_now);
             let actual = Situation::of(&records, now.as_ref(), target, &BTreeSet::new());
             assert_eq!(actual, expected, "{fence_of_copy:?}, then {fence_now:?}");

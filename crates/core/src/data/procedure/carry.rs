@@ -1,12 +1,12 @@
 //! Exports what a restart forgets, imports it into the next process, and reports what a crash lost.
 
+use super::comparison::Check;
 use super::host::{DataHost, Process};
-use super::questions::run_trial;
 use super::step::Step;
 use crate::base::digest::Digest;
 use crate::data::decision::Verdict;
 use crate::data::evidence::{Facts, Live, Situation};
-use crate::data::records::{Records, Restart};
+use crate::data::records::Records;
 use crate::data::values::{
     Amount, Export, ExportMode, Files, Finding, Loss, LossCause, LostData, MemoryState, SETTINGS,
     Trial, Unknown,
@@ -16,17 +16,16 @@ impl<H: DataHost> Step<'_, H> {
     /// Notices whether the process that held the memory has exited. Returns `None` for a database that
     /// keeps nothing only in memory.
     pub(super) async fn note_exit(&mut self) -> Result<Option<MemoryState>, Unknown> {
-        if self.host.layout().in_memory.is_empty() {
+        let in_memory = self.host.layout().in_memory;
+        if in_memory.is_empty() {
             return Ok(None);
         }
         let memory = self.host.memory().await?;
         let fence = self.host.fence();
-        let Records { carry, restart, .. } = &mut self.records;
-        match restart {
-            Some(_) => carry.note_exit(memory, fence.as_ref()),
-            None => {
-                carry.note_unplanned_exit(memory, fence.as_ref(), &self.host.layout().in_memory)
-            }
+        let (is_planned, carry) = (self.records.restart().is_some(), self.records.carry_mut());
+        match is_planned {
+            true => carry.note_exit(memory, fence.as_ref()),
+            false => carry.note_unplanned_exit(memory, fence.as_ref(), &in_memory),
         }
         Ok(Some(memory))
     }
@@ -43,8 +42,8 @@ impl<H: DataHost> Step<'_, H> {
         let Some(memory) = self.note_exit().await? else {
             return Ok((None, facts));
         };
-        let carry = &mut self.records.carry;
-        if carry.export.is_empty() && self.records.restart.is_none() {
+        let (is_planned, carry) = (self.records.restart().is_some(), self.records.carry_mut());
+        if carry.export.is_empty() && !is_planned {
             carry.follow(memory, None);
         }
         let is_rehearsal = facts.is_rehearsal();
@@ -102,34 +101,32 @@ impl<H: DataHost> Step<'_, H> {
         let Some(mut memory) = self.note_exit().await? else {
             return Ok(());
         };
-        if self.records.carry.may_have_lost {
+        if self.records.carry().may_have_lost {
             self.settle_loss(binary, memory).await?;
         }
-        if self.records.carry.is_import_due {
+        let export = self.records.carry().export;
+        if self.records.carry().is_import_due {
             // The import replaces the evidence of what the predecessor held.
             self.store().await?;
-            let export = self.records.carry.export;
             let imported = self.host.import(export).await?;
+            self.records.record_import(imported);
+            if export.has_settings && !imported.has_settings {
+                self.records
+                    .add_finding(Finding::Forgotten(vec![SETTINGS.to_owned()]));
+            }
+            let carry = self.records.carry_mut();
             if imported.secrets < export.secrets {
-                self.records.carry.lost.extend(self.host.layout().in_memory);
+                carry.lost.extend(self.host.layout().in_memory);
             }
-            if let Some(restart) = &mut self.records.restart {
-                let findings = &mut restart.findings;
-                findings.retain(|it| !matches!(it, Finding::Carried(_)));
-                findings.extend((!imported.is_empty()).then_some(Finding::Carried(imported)));
-                if export.has_settings && !imported.has_settings {
-                    findings.push(Finding::Forgotten(vec![SETTINGS.to_owned()]));
-                }
-            }
-            self.records.carry.is_import_due = false;
+            carry.is_import_due = false;
             // Clients may have written before the import.
-            self.records.carry.is_export_partial = memory.is_in_use() && fence.is_none();
+            carry.is_export_partial = memory.is_in_use() && fence.is_none();
             memory.written_unix_ms = self.host.memory().await.unwrap_or(memory).written_unix_ms;
-            self.records.carry.follow(memory, fence);
-        } else if self.records.carry.holder.is_none() || self.records.carry.export.is_empty() {
-            self.records.carry.follow(memory, fence);
+            carry.follow(memory, fence);
+        } else if self.records.carry().holder.is_none() || export.is_empty() {
+            self.records.carry_mut().follow(memory, fence);
         }
-        self.records.carry.is_from_stop = false;
+        self.records.carry_mut().is_from_stop = false;
         Ok(())
     }
 
@@ -144,25 +141,20 @@ impl<H: DataHost> Step<'_, H> {
             // A client may have written them since `memory` was read.
             Some(true) if !memory.is_in_use() && !self.host.memory().await?.is_in_use() => true,
             Some(false) => false,
-            Some(true) | None => survivors.map_or(self.records.carry.keeps_secrets, |models| {
+            Some(true) | None => survivors.map_or(self.records.carry().keeps_secrets, |models| {
                 !models.is_empty()
             }),
         };
-        self.records.carry.may_have_lost = false;
+        let carry = self.records.carry_mut();
+        carry.may_have_lost = false;
         if is_kept {
             // The older export would bring back secrets that were deleted since.
-            self.records.carry.export.secrets = 0;
-            self.records.carry.is_import_due &= self.records.carry.export.has_settings;
-            return Ok(());
+            carry.export.secrets = 0;
+            carry.is_import_due &= carry.export.has_settings;
+        } else {
+            self.records
+                .record_memory_loss(self.host.layout().in_memory);
         }
-        let in_memory = self.host.layout().in_memory;
-        if let Some(reading) = &mut self.records.last_reading {
-            *reading = reading.only(|model| !in_memory.contains(model));
-        }
-        let restart = self.records.restart.as_ref();
-        let is_accepted = |model: &String| restart.is_some_and(|it| it.accepted.contains(model));
-        let lost = in_memory.into_iter().filter(|model| !is_accepted(model));
-        self.records.carry.lost.extend(lost);
         Ok(())
     }
 }
@@ -178,52 +170,45 @@ fn hidden_by_seal(facts: &Facts) -> Option<Loss> {
         .then(|| Loss::new(model, Amount::Files(files)))
 }
 
-/// Lets a node serve with a sealed vault, unless a rollback would unseal it (R12).
-///
-/// An operator can unseal a vault only once clients are let in. The import stays due, so the export
-/// is kept until the vault has been seen to hold every secret.
-pub(super) async fn excuse_sealed(
-    host: &mut impl DataHost,
-    restart: &Restart,
-    binary: Digest,
-    mut verdict: Verdict,
-) -> Result<Verdict, Unknown> {
-    let is_sealed = |loss: &&Loss| matches!(&loss.amount, Amount::NotServed { why, .. } if *why == Unknown::sealed());
-    let Some(Loss { model, .. }) = verdict.missing.iter().find(is_sealed).cloned() else {
-        return Ok(verdict);
-    };
-    let Restart { origin, task, .. } = restart;
-    if restart.is_update(binary) && !task.is_irreversible {
-        let Some((copy, _)) = origin.copy.clone() else {
-            return Ok(verdict);
+impl<H: DataHost> Check<'_, H> {
+    /// Lets a node serve with a sealed vault, unless a rollback would unseal it (R12).
+    ///
+    /// An operator can unseal a vault only once clients are let in. The import stays due, so the export
+    /// is kept until the vault has been seen to hold every secret.
+    pub(super) async fn excuse_sealed(&mut self, verdict: &mut Verdict) -> Result<(), Unknown> {
+        let is_sealed = |loss: &&Loss| matches!(&loss.amount, Amount::NotServed { why, .. } if *why == Unknown::sealed());
+        let Some(Loss { model, .. }) = verdict.missing.iter().find(is_sealed).cloned() else {
+            return Ok(());
         };
-        let trial = Trial::new(&Files::Copy(copy), &[origin.binary]);
-        let outcome = match run_trial(host, task, &trial).await {
-            // A killed helper must not blame the release.
-            Err(why @ Unknown::Failed { .. }) => return Err(why),
-            outcome => outcome.unwrap_or_default(),
-        };
-        if !outcome.reading().is_ok_and(|it| it.sealed.contains(&model)) {
-            return Ok(verdict);
+        if self.restart.can_roll_back(self.binary) {
+            let origin = self.restart.origin();
+            let Some((copy, _)) = origin.copy.clone() else {
+                return Ok(());
+            };
+            let trial = Trial::new(&Files::Copy(copy), &[origin.binary]);
+            let outcome = self.control_trial(&trial).await?;
+            if !outcome.reading().is_ok_and(|it| it.sealed.contains(&model)) {
+                return Ok(());
+            }
         }
+        let Verdict { missing, findings } = verdict;
+        missing.retain(|loss| loss.model != model);
+        findings.retain(|it| !matches!(it, Finding::Lost(lost) if lost.model == model));
+        findings.push(Finding::NotImported(Unknown::sealed()));
+        Ok(())
     }
-    let Verdict { missing, findings } = &mut verdict;
-    missing.retain(|loss| loss.model != model);
-    findings.retain(|it| !matches!(it, Finding::Lost(lost) if lost.model == model));
-    findings.push(Finding::NotImported(Unknown::sealed()));
-    Ok(verdict)
 }
 
 /// Returns the losses that have not reached the ledger yet.
 pub fn lost_in_crash(records: &Records) -> Vec<LostData> {
     let lost = |model: &String| LostData::new(model, None, LossCause::Restart);
-    records.carry.lost.iter().map(lost).collect()
+    records.carry().lost.iter().map(lost).collect()
 }
 
 /// Forgets those losses, once the ledger has them.
 pub async fn confirm_crash_reported(host: &mut impl DataHost) -> Result<(), Unknown> {
     let mut records = host.load().await?;
-    records.carry.lost.clear();
+    records.carry_mut().lost.clear();
     host.store(&records).await
 }
 
@@ -231,16 +216,16 @@ pub async fn confirm_crash_reported(host: &mut impl DataHost) -> Result<(), Unkn
 /// Does nothing during a planned restart.
 pub async fn catch_up(host: &mut impl DataHost, is_plan_active: bool) -> Result<(), Unknown> {
     let mut step = Step::load(host).await?;
-    if step.records.restart.is_some() || step.records.is_uncountable {
+    if step.records.restart().is_some() || step.records.is_uncountable() {
         return Ok(());
     }
     let result = match step.host.process().await? {
         Process::Running(binary) => step.import(binary).await,
         Process::Stopped { .. } => step.note_exit().await.map(drop),
     };
-    let is_spent = result.is_ok() && !is_plan_active && !step.records.carry.is_import_due;
+    let is_spent = result.is_ok() && !is_plan_active && !step.records.carry().is_import_due;
     if is_spent {
-        step.records.carry.export = Export::default();
+        step.records.carry_mut().export = Export::default();
     }
     step.store().await?;
     if is_spent {

@@ -4,23 +4,11 @@ use super::host::{DataHost, Process};
 use super::step::Step;
 use crate::base::digest::Digest;
 use crate::data::decision::{Reachable, expiry};
-use crate::data::records::Records;
-use crate::data::values::{
-    CopyId, CopyInfo, CopyKind, REPLACED_KEPT_MS, Retained, Unknown, newest,
-};
+use crate::data::values::{CopyId, CopyKind, DataTask, Retained, Unknown, newest};
 
 /// Fails unless this many copies fit, if necessary in place of the spare ones.
-pub async fn check_room(
-    host: &mut impl DataHost,
-    records: &Records,
-    copies: u64,
-) -> Result<(), Unknown> {
-    match host.check_room(copies).await {
-        Err(why) if why.is_disk_full() && delete_spare(host, records).await? => {
-            host.check_room(copies).await
-        }
-        result => result,
-    }
+pub async fn check_room(host: &mut impl DataHost, copies: u64) -> Result<(), Unknown> {
+    Step::load(host).await?.check_room(copies, None).await
 }
 
 /// Returns the `--back-up-data` copy that a rollback to this binary restores.
@@ -52,11 +40,18 @@ pub async fn retire_whole_copies(host: &mut impl DataHost, good: Digest) -> Resu
 }
 
 impl<H: DataHost> Step<'_, H> {
-    /// Keeps a copy of replaced files until its age limit. The caller stores the records.
-    pub(super) fn retain_replaced(&mut self, copy: CopyId) {
-        let until_ms = self.host.unix_ms().saturating_add(REPLACED_KEPT_MS);
-        self.records.retained.entry(copy).or_insert(Some(until_ms));
-        self.records.next_expiry_unix_ms.get_or_insert(until_ms);
+    /// `source` is the copy that the task restores. It stays, although no restart refers to it yet.
+    pub(super) async fn check_room(
+        &mut self,
+        copies: u64,
+        source: Option<&CopyId>,
+    ) -> Result<(), Unknown> {
+        match self.host.check_room(copies).await {
+            Err(why) if why.is_disk_full() && self.delete_spare(source).await? => {
+                self.host.check_room(copies).await
+            }
+            result => result,
+        }
     }
 
     /// Deletes the converted copies that no restore needs. The next restart deletes any that remain.
@@ -67,73 +62,68 @@ impl<H: DataHost> Step<'_, H> {
             }
         }
     }
-}
 
-/// Deletes the spare copies, and returns whether there were any.
-pub(super) async fn delete_spare(
-    host: &mut impl DataHost,
-    records: &Records,
-) -> Result<bool, Unknown> {
-    let mut copies = host.copies().await?;
-    copies.retain(|copy| expiry::is_spare(copy, &records.retained) && !records.needs(&copy.id));
-    for copy in &copies {
-        host.delete(&copy.id).await?;
-    }
-    Ok(!copies.is_empty())
-}
-
-/// Deletes the copies that no rollback can use. The caller stores the records.
-///
-/// `source` is the copy that an operator has just restored from. It expires by age instead, so that
-/// its other models can still be restored.
-pub async fn expire_unusable(
-    host: &mut impl DataHost,
-    records: &mut Records,
-    reachable: Reachable,
-    source: Option<&CopyId>,
-) -> Result<(), Unknown> {
-    let mut copies = host.copies().await?;
-    for id in expiry::unusable(&copies, reachable, &records.retained) {
-        // A rollback would restore an outdated `--back-up-data` copy, so that kind cannot stay.
-        let can_stay = |copy: &&CopyInfo| copy.id == id && copy.kind != CopyKind::WholeDirectory;
-        if source == Some(&id)
-            && let Some(copy) = copies.iter().find(can_stay)
-        {
-            let until_ms = expiry::expires_unix_ms(copy, &records.retained)
-                .unwrap_or_else(|| host.unix_ms().saturating_add(REPLACED_KEPT_MS));
-            records.retained.insert(id, Some(until_ms));
-        } else if !records.needs(&id) {
-            host.delete(&id).await?;
-            copies.retain(|copy| copy.id != id);
+    /// Deletes the spare copies other than `source`, and returns whether there were any.
+    pub(super) async fn delete_spare(&mut self, source: Option<&CopyId>) -> Result<bool, Unknown> {
+        let mut copies = self.host.copies().await?;
+        copies.retain(|copy| self.records.is_spare(copy) && source != Some(&copy.id));
+        for copy in &copies {
+            self.host.delete(&copy.id).await?;
         }
+        Ok(!copies.is_empty())
     }
-    schedule(records, &copies);
-    Ok(())
+
+    /// Deletes the copies that no rollback can use, now that `task` has ended with `running` verified.
+    ///
+    /// The copy that an operator has just restored from expires by age instead, so that its other models
+    /// can still be restored.
+    pub(super) async fn expire_unusable(
+        &mut self,
+        task: &DataTask,
+        running: Digest,
+    ) -> Result<(), Unknown> {
+        let reachable = Reachable {
+            running,
+            rollback_target: task.rollback_target,
+            is_irreversible: task.is_irreversible && running == task.target,
+        };
+        let mut copies = self.host.copies().await?;
+        for id in expiry::unusable(&copies, reachable, self.records.retained()) {
+            let is_source = task.policy.restore_copy.as_ref() == Some(&id);
+            match copies.iter().find(|copy| is_source && copy.id == id) {
+                Some(copy) if copy.kind == CopyKind::Replaced => {
+                    self.records.retain_replaced(&id, copy.created_unix_ms)
+                }
+                // A rollback would restore an outdated `--back-up-data` copy, so that kind cannot stay.
+                Some(copy) if copy.kind != CopyKind::WholeDirectory => {
+                    self.records.retain_replaced(&id, self.host.unix_ms())
+                }
+                Some(_) | None => {
+                    self.host.delete(&id).await?;
+                    copies.retain(|copy| copy.id != id);
+                }
+            }
+        }
+        self.records.schedule_expiry(&copies);
+        self.store().await
+    }
 }
 
 /// Deletes the copies that have reached their age limit, unless a restart is in progress.
 pub async fn expire_by_age(host: &mut impl DataHost) -> Result<(), Unknown> {
     let (mut records, now_ms) = (host.load().await?, host.unix_ms());
     let is_due = |at_ms: Option<u64>| at_ms.is_some_and(|at_ms| at_ms <= now_ms);
-    if records.restart.is_some() || !is_due(records.next_expiry_unix_ms) {
+    if records.restart().is_some() || !is_due(records.next_expiry_unix_ms()) {
         return Ok(());
     }
     let mut remaining = Vec::new();
     for copy in host.copies().await? {
-        if is_due(expiry::expires_unix_ms(&copy, &records.retained)) {
+        if is_due(records.expires_unix_ms(&copy)) {
             host.delete(&copy.id).await?;
         } else {
             remaining.push(copy);
         }
     }
-    schedule(&mut records, &remaining);
+    records.schedule_expiry(&remaining);
     host.store(&records).await
-}
-
-fn schedule(records: &mut Records, copies: &[CopyInfo]) {
-    let retained = &mut records.retained;
-    retained.retain(|id, _| copies.iter().any(|copy| copy.id == *id));
-    let times = copies.iter();
-    let times = times.filter_map(|copy| expiry::expires_unix_ms(copy, retained));
-    records.next_expiry_unix_ms = times.min();
 }

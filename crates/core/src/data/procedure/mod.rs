@@ -27,9 +27,7 @@ mod unchecked;
 mod verify;
 
 pub use self::carry::{catch_up, confirm_crash_reported, lost_in_crash};
-pub use self::copies::{
-    check_room, expire_by_age, expire_unusable, retire_whole_copies, whole_copy_of,
-};
+pub use self::copies::{check_room, expire_by_age, retire_whole_copies, whole_copy_of};
 pub use self::prepare::{Prepared, protect, rehearse};
 pub use self::reboot::{RebootNote, export_for_reboot};
 pub use self::save::Purpose;

@@ -1,7 +1,6 @@
 //! Checks whether the host can protect a restart. A lack of disk space or of a store for replicated
 //! writes refuses the restart. Lesser gaps become remarks.
 
-use super::copies::check_room;
 use super::host::DataHost;
 use super::step::Step;
 use crate::data::decision::consent;
@@ -26,18 +25,14 @@ impl<H: DataHost> Step<'_, H> {
             _ if task.is_rollback || is_same_binary => 1,
             Storage::Directory => 2,
         };
-        // The source of a restore is not spare, although no restart refers to it yet.
-        let mut records = self.records.clone();
-        if let Some(source) = &task.policy.restore_copy {
-            records.retained.insert(source.clone(), None);
-        }
-        Ok(check_room(self.host, &records, copies).await?)
+        let source = task.policy.restore_copy.as_ref();
+        Ok(self.check_room(copies, source).await?)
     }
 
     /// Returns the findings if the restart may proceed although replicated writes are not stored.
     pub fn without_write_store(&self, facts: &Facts, why: Unknown) -> Result<Vec<Finding>, Hold> {
         let policy = &facts.task.policy;
-        if policy.accepts(REPLICATED_WRITES) || policy.recovery && self.records.may_miss_writes {
+        if policy.accepts(REPLICATED_WRITES) || policy.recovery && self.records.may_miss_writes() {
             return Ok(vec![Finding::WritesNotStored(why)]);
         }
         // A database that is down misses them whatever happens next.

@@ -50,7 +50,7 @@ pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNot
     let Some(memory) = step.note_exit().await? else {
         return Ok(Vec::new());
     };
-    let (carry, storage) = (&mut step.records.carry, step.host.layout().storage);
+    let (carry, storage) = (step.records.carry_mut(), step.host.layout().storage);
     let mut notes =
         Vec::from_iter((storage == Storage::Memory).then_some(RebootNote::NoDataDirectory));
     match step.host.export(carry.export_mode()).await {
@@ -61,7 +61,7 @@ pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNot
             if let Some(why) = exported.settings_refusal {
                 notes.push(RebootNote::SettingsNotExported(why));
             }
-            step.records.is_uncountable = false;
+            step.records.record_countable(true);
         }
         Err(why) if why.is_interruption() => return Err(why),
         // The database has no vault.

@@ -1,37 +1,24 @@
 //! Carries out a decision. It chooses nothing, and its order makes a crash harmless:
 //!
-//! | Step | After a crash |
-//! |---|---|
-//! | 1. Check that every source exists | Nothing has changed |
-//! | 2. Copy the live files | The repeat uses the same copy |
-//! | 3. Store the restores as `unfinished` | No binary starts until they have completed |
-//! | 4. Replace the files, and clear `unfinished` | The next step repeats the restores |
-//! | 5. Delete a restored `--back-up-data` copy | The phase is still `Replaced`, so the next step deletes it |
-//!
-//! Step 4 cancels a restore that `DataHost::allows_restore` forbids, so the database keeps its files.
-//!
-//! What keeps the copy of step 2:
-//!
-//! | Mark | Protects it from | Until |
-//! |---|---|---|
-//! | `Origin::copy` | Nothing. It names the files that `verify` compares with | |
-//! | `Restart::saved` | Expiry, `delete_spare` and an operator's deletion | The restart ends, or `require_repair` offers the deletion |
-//! | `Records::retained` | `expire_unusable` and `delete_spare` | Its recorded time, if it has one |
-//! | An ID without a number, such as `replaced-X` | `delete_spare` | It expires |
+//! 1. Check that every source exists. Nothing has changed yet.
+//! 2. Copy the live files. A repeat uses the same copy.
+//! 3. Record the start. No binary runs until its restores have completed.
+//! 4. Replace the files. After a crash, the next step repeats this.
+//! 5. Delete a restored `--back-up-data` copy. The next step repeats this too.
 
-use super::copies::{delete_spare, whole_copy_of};
+use super::copies::whole_copy_of;
 use super::host::{DataHost, Process};
 use super::save::Purpose;
 use super::step::Step;
 use crate::data::decision::{RestoreChoice, choose_restore};
-use crate::data::records::{Pending, Phase, Restart};
+use crate::data::records::{Pending, Restart, RestoresEnd};
 use crate::data::values::{CopyId, CopyInfo, DataTask, Finding, Hold, Restore, Start, Unknown};
 
 impl<H: DataHost> Step<'_, H> {
     /// Runs all five steps. The database must be stopped.
     pub(super) async fn save_and_restore(
         &mut self,
-        mut restart: Restart,
+        task: &DataTask,
         pending: Pending,
         purpose: Purpose<'_>,
     ) -> Result<(), Hold> {
@@ -41,34 +28,20 @@ impl<H: DataHost> Step<'_, H> {
                 return Err(Hold::NoSuchCopy(copy.clone()));
             }
         }
-        let saved = self.save(&restart, &pending, purpose).await?;
-        let start = pending.start;
+        let start = pending.start.clone();
+        let saved = self.save(task, pending, purpose).await?;
+        let replaced = saved.as_ref().map(|(copy, _)| copy);
         for restore in &start.restores {
-            let replaced = saved.as_ref().map(|(copy, _)| copy.clone());
-            let finding = self.describe(restore, replaced).await?;
-            restart.findings.extend(finding);
-        }
-        if let Some((copy, fence)) = saved {
-            if restart.needs_origin_copy() {
-                restart.origin.copy = Some((copy.clone(), fence));
-            }
-            // After a return to the origin, this copy adds only what an unverified binary did without
-            // clients, so the restart does not need it.
-            if !start.returns_to_origin() {
-                restart.saved.push(copy.clone());
-            }
-            // Keep what the operator agreed to lose. After a return to the origin, the intact records
-            // are in the origin's copy: `saved` keeps that until `verify` runs `retain_lost_data`.
-            if self.may_discard_records(&restart.task, &start) {
-                self.retain_replaced(copy);
+            if let Some(finding) = self.describe(restore, replaced.cloned()).await? {
+                self.records.add_finding(finding);
             }
         }
-        if start.restores_backup {
-            // That count includes the writes that are discarded on purpose.
-            self.records.last_reading = None;
+        // Keep what the operator agreed to lose. After a return to the origin, the intact records are in
+        // the origin's copy, which the restart needs until `verify` runs `retain_lost_data`.
+        if let Some(copy) = replaced.filter(|_| self.may_discard_records(task, &start)) {
+            self.records.retain_replaced(copy, self.host.unix_ms());
         }
-        restart.record_start(start, self.host.fence());
-        self.records.restart = Some(restart);
+        self.records.record_start(saved, self.host.fence());
         self.store().await?;
         Ok(self.finish_restores().await?)
     }
@@ -103,54 +76,48 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     /// Runs the restores that were recorded and have not completed (steps 4 and 5).
-    ///
-    /// On success, `unfinished` is empty and no longer delays a start:
-    ///
-    /// | The database | The restores | Phase with a `--back-up-data` copy | Otherwise |
-    /// |---|---|---|---|
-    /// | Is stopped, and `allows_restore` is true | Are run | `Replaced` | `Unverified` |
-    /// | Is stopped, and `allows_restore` is false | Are cancelled: see `undo_of` | `Unverified`, so step 5 keeps the copy | `Unverified` |
-    /// | Runs, because an operator has lifted the start lock | Are abandoned | `HalfRestored` | `Unverified` |
+    /// On success, none of them delays a start any more.
     pub(super) async fn finish_restores(&mut self) -> Result<(), Unknown> {
-        let is_due = |it: &Restart| !it.unfinished.is_empty() || it.restores_backup;
-        let Some(mut restart) = self.records.restart.clone().filter(is_due) else {
+        let is_due = |it: &&Restart| !it.is_restored() || it.restores_backup();
+        let Some(restart) = self.records.restart().filter(is_due) else {
             return Ok(());
         };
-        if let Process::Stopped { .. } = self.host.process().await? {
-            for restore in std::mem::take(&mut restart.unfinished) {
-                if self.host.allows_restore(&restore.copy) {
-                    self.replace_files(&restore).await?;
-                    continue;
-                }
-                // The target now starts on files that its decision meant to replace. Only `verify`
-                // still guards the data, and it runs only with data checks.
-                restart.cancel_restores_from(&restore.copy);
-                if let Some(undo) = undo_of(&restore, &self.host.copies().await?) {
-                    self.replace_files(&undo).await?;
-                }
+        let (restores, end) = match self.host.process().await? {
+            Process::Stopped { .. } => (restart.unfinished().to_vec(), RestoresEnd::Completed),
+            Process::Running(_) => (Vec::new(), RestoresEnd::Abandoned),
+        };
+        let mut cancelled = Vec::new();
+        for restore in &restores {
+            if self.host.allows_restore(&restore.copy) {
+                self.replace_files(restore).await?;
+                continue;
             }
-        } else {
-            restart.abandon_restores();
+            // The target now starts on files that its decision meant to replace. Only `verify`
+            // still guards the data, and it runs only with data checks.
+            cancelled.push(&restore.copy);
+            if let Some(undo) = undo_of(restore, &self.host.copies().await?) {
+                self.replace_files(&undo).await?;
+            }
         }
-        self.records.restart = Some(restart.clone());
+        for copy in cancelled {
+            self.records.cancel_restores_from(copy);
+        }
+        let restored_backup = self.records.end_restores(end);
         self.store().await?;
-        // The next rollback would otherwise restore the `--back-up-data` copy again.
-        if restart.phase() == Phase::Replaced {
-            for restore in &restart.restores {
-                self.host.delete(&restore.copy).await?;
-            }
+        match restored_backup {
+            // The next rollback would otherwise restore it again.
+            Some(copy) => self.host.delete(&copy).await,
+            None => Ok(()),
         }
-        Ok(())
     }
 
-    /// Refuses a task that would leave `HalfRestored` without repairing the files. `verify` would
+    /// Refuses a task that would not repair half-restored files. `verify` would
     /// compare the mixed files with themselves, and then delete the copy that repairs them.
     ///
     /// Without that copy no repair is possible, so every task may proceed. The caller runs
     /// `finish_restores` first, and stores the records after a refusal.
     pub(super) async fn require_repair(&mut self, task: &DataTask) -> Result<(), Hold> {
-        let restart = self.records.restart.as_mut();
-        let Some(restart) = restart.filter(|it| it.phase() == Phase::HalfRestored) else {
+        let Some(restart) = self.records.restart().filter(|it| it.is_half_restored()) else {
             return Ok(());
         };
         let Some(copy) = whole_copy_of(self.host, restart.last_binary()).await? else {
@@ -159,9 +126,7 @@ impl<H: DataHost> Step<'_, H> {
         if let RestoreChoice::WholeCopy(_) = choose_restore(task, &self.host.copies().await?) {
             return Ok(());
         }
-        // An operator cannot delete a copy that the restart `needs`. The phase still keeps it from expiring.
-        restart.pending = None;
-        restart.saved.retain(|it| *it != copy);
+        self.records.release_copy(&copy);
         Err(Hold::Failed(Unknown::unavailable(format!(
             "copy {copy} is only partly restored. Run `aegis-updates rollback` to complete the restore. \
              To keep the mixed files instead, run `aegis-updates node delete-copy NODE {copy}` and try again"
@@ -172,7 +137,7 @@ impl<H: DataHost> Step<'_, H> {
     async fn replace_files(&mut self, restore: &Restore) -> Result<(), Unknown> {
         let (copy, models) = (&restore.copy, restore.models.as_ref());
         match self.host.restore(copy, models).await {
-            Err(why) if why.is_disk_full() && delete_spare(self.host, &self.records).await? => {
+            Err(why) if why.is_disk_full() && self.delete_spare(None).await? => {
                 self.host.restore(copy, models).await
             }
             result => result,

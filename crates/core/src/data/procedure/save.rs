@@ -1,19 +1,6 @@
 //! Copies the files of the stopped database, so that neither a restore nor the next binary can
 //! destroy the only instance of anything. An existing copy is never overwritten.
 //!
-//! The origin's files are those of the last verified binary, while they have no copy yet. For `save`,
-//! the first row that applies gives the ID (`allocate_id`) and the kind (`kind_of`):
-//!
-//! | Case | ID | `CopyKind` |
-//! |---|---|---|
-//! | There is no data directory, or the task `is_irreversible` and so has no rollback | No copy | |
-//! | The `--back-up-data` copy `X` is about to be restored | `replaced-X`, or the next number if that is taken | `Replaced` |
-//! | The origin's files, before a `--back-up-data` update whose ID is unused | That ID | `WholeDirectory` |
-//! | The origin's files, before an update or a restart that restores nothing | The next number | `BeforeUpdate` |
-//! | Otherwise | The next number | `Replaced` |
-//!
-//! `ensure_whole_copy` makes a `--back-up-data` copy that `save` did not.
-//!
 //! A repeat after a crash reuses the copy in `Pending::save`, even under another fence. The invariant is
 //! that no binary has run since that ID was stored, so the copy still equals the live files. While the
 //! decision is pending, `Records::delays_start_of` keeps its target under the start lock. A start with
@@ -23,12 +10,12 @@
 //! On a full disk, `delete_spare` first deletes the spare copies that this restart does not need.
 //! If the copy still fails, so does the start, except in the two cases of `is_optional`.
 
-use super::copies::{delete_spare, whole_copy_of};
+use super::copies::whole_copy_of;
 use super::host::DataHost;
 use super::step::Step;
 use crate::base::digest::Digest;
-use crate::data::records::{Pending, Restart};
-use crate::data::values::{CopyId, CopyKind, Fence, Start, Storage, Unknown};
+use crate::data::records::Pending;
+use crate::data::values::{CopyId, CopyKind, DataTask, Fence, Start, Storage, Unknown};
 
 /// Why a binary is started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,14 +27,16 @@ pub enum Purpose<'a> {
 }
 
 impl<H: DataHost> Step<'_, H> {
-    /// Returns the copy, if one was made, and the fence at that time.
+    /// Records the decision, and makes its copy. Returns that, if one was made, and the fence at that time.
     pub(super) async fn save(
         &mut self,
-        restart: &Restart,
-        pending: &Pending,
+        task: &DataTask,
+        pending: Pending,
         purpose: Purpose<'_>,
     ) -> Result<Option<(CopyId, Option<Fence>)>, Unknown> {
-        let (task, start) = (&restart.task, &pending.start);
+        let restart = self.records.record_decision(task, pending.clone());
+        let start = &pending.start;
+        // An irreversible update has no rollback that could use a copy.
         if self.host.layout().storage != Storage::Directory || task.is_irreversible {
             return Ok(None);
         }
@@ -62,21 +51,25 @@ impl<H: DataHost> Step<'_, H> {
             None => self.allocate_id(start, backup_id).await?,
         };
         // The ID is stored first, so that a repeat after a crash makes no second copy.
-        let stored = self.records.restart.insert(restart.clone());
-        let stored = stored.pending.insert(pending.clone());
-        stored.save = Some(id.clone());
+        self.records.reserve_copy(&id);
         self.store().await?;
-        let kind = kind_of(restart, start, backup_id == Some(&id));
+        let is_plain_update =
+            !task.is_rollback && start.restores.iter().all(|it| it.copy.is_converted());
+        let kind = match backup_id == Some(&id) {
+            true => CopyKind::WholeDirectory,
+            false if is_origin && is_plain_update => CopyKind::BeforeUpdate,
+            false => CopyKind::Replaced,
+        };
         // Read before the copy, so that a fence that is raised later does not vouch for it.
         let fence = self.host.fence();
         let mut saved = self.host.save(&id, kind, writer).await;
         let is_disk_full = saved.as_ref().is_err_and(Unknown::is_disk_full);
-        if is_disk_full && delete_spare(self.host, &self.records).await? {
+        if is_disk_full && self.delete_spare(None).await? {
             saved = self.host.save(&id, kind, writer).await;
         }
         match saved {
             Ok(()) => Ok(Some((id, fence))),
-            Err(_) if is_optional(restart, start) => Ok(None),
+            Err(_) if is_optional(task, writer, start) => Ok(None),
             Err(why) => Err(why),
         }
     }
@@ -92,11 +85,9 @@ impl<H: DataHost> Step<'_, H> {
             _ => backup_id.cloned(),
         };
         let copies = self.host.copies().await?;
-        // Numbers order the copies by age, so the next one exceeds all that are recorded or on disk.
-        let numbers = copies.iter().filter_map(|copy| copy.id.number());
-        self.records.last_copy = numbers.fold(self.records.last_copy, u64::max) + 1;
+        let number = self.records.allocate_number(&copies);
         let unused = name.filter(|id| copies.iter().all(|copy| copy.id != *id));
-        Ok(unused.unwrap_or_else(|| CopyId::numbered(self.records.last_copy)))
+        Ok(unused.unwrap_or(number))
     }
 
     /// Makes the `--back-up-data` copy, unless `save` or an earlier attempt has made it. `owner` is the
@@ -113,7 +104,7 @@ impl<H: DataHost> Step<'_, H> {
             // binary in between, `retire_whole_copies` would have deleted that copy. The files are
             // retained, in case the deletion is still due and A did write them.
             Some(_) => {
-                self.retain_replaced(id.clone());
+                self.records.retain_replaced(id, self.host.unix_ms());
                 self.store().await?;
                 CopyKind::Replaced
             }
@@ -123,20 +114,9 @@ impl<H: DataHost> Step<'_, H> {
     }
 }
 
-fn kind_of(restart: &Restart, start: &Start, has_backup_id: bool) -> CopyKind {
-    let is_plain_update =
-        !restart.task.is_rollback && start.restores.iter().all(|it| it.copy.is_converted());
-    match has_backup_id {
-        true => CopyKind::WholeDirectory,
-        false if restart.needs_origin_copy() && is_plain_update => CopyKind::BeforeUpdate,
-        false => CopyKind::Replaced,
-    }
-}
-
 /// Whether the start is safe without a copy: the origin's copy already holds every acknowledged
 /// write, or a rollback starts the binary that wrote the files and replaces none of them.
-fn is_optional(restart: &Restart, start: &Start) -> bool {
-    let task = &restart.task;
-    let returns_to_writer = task.is_rollback && task.target == restart.last_binary();
+fn is_optional(task: &DataTask, writer: Digest, start: &Start) -> bool {
+    let returns_to_writer = task.is_rollback && task.target == writer;
     start.returns_to_origin() || (returns_to_writer && start.restores.is_empty())
 }

@@ -1,7 +1,6 @@
 //! What the steps share: the host, the records, and the gathering of the facts.
 
 use super::host::{DataHost, Process, Sampling};
-use crate::base::digest::Digest;
 use crate::data::evidence::{Answers, Facts, Live, Situation, Stage};
 use crate::data::records::{Records, Restart};
 use crate::data::values::{DataTask, Storage, Unknown};
@@ -31,7 +30,7 @@ impl<'a, H: DataHost> Step<'a, H> {
         process: Process,
         sampling: Sampling,
     ) -> Result<Facts, Unknown> {
-        let origin = self.records.restart.as_ref().map(|it| it.origin.clone());
+        let origin = self.records.restart().map(|it| it.origin().clone());
         let copies = match self.host.layout().storage {
             Storage::Directory => self.host.copies().await?,
             Storage::Memory | Storage::Unknown => Vec::new(),
@@ -47,33 +46,36 @@ impl<'a, H: DataHost> Step<'a, H> {
             (Situation::Fenced { .. }, Some(origin), _) => (origin.binary, Live::Stopped),
             (_, _, Process::Running(binary)) => (binary, self.count(sampling).await?),
             (_, _, Process::Stopped { installed }) => {
-                let last = self.records.restart.as_ref().map(Restart::last_binary);
+                let last = self.records.restart().map(Restart::last_binary);
                 // A binary that was installed outside a plan may have run since, so the target
                 // cannot be assumed to find its own files.
                 let external = installed
-                    .filter(|it| *it != task.target && self.records.writer == Some(task.target));
-                let writer = last.or(external).or(self.records.writer).or(installed);
+                    .filter(|it| *it != task.target && self.records.writer() == Some(task.target));
+                let writer = last.or(external).or(self.records.writer()).or(installed);
                 (writer.unwrap_or(task.target), Live::Stopped)
             }
         };
-        if !self.records.has_started() {
-            self.records.writer = Some(writer);
-            if let Live::Counted(reading) = &live {
-                self.records.last_reading = Some(reading.clone());
-            }
-        }
+        let reading = match &live {
+            Live::Counted(reading) => Some(reading),
+            Live::Uncounted { .. } | Live::Stopped => None,
+        };
+        self.records.record_writer(writer, reading);
+        let readable = self.records.readable(task.target, writer);
         let counted = origin.and_then(|it| it.reading).map(|(reading, _)| reading);
         Ok(Facts {
             task: task.clone(),
             layout: self.host.layout(),
             situation,
-            stage: self.drained_stage(task.target, writer),
+            stage: Stage::Drained {
+                survivors: self.records.survivors(task.target).cloned(),
+                readable: readable.cloned().map(Box::new),
+            },
             writer,
             live,
-            earlier: counted.or(self.records.last_reading.clone()),
+            earlier: counted.or(self.records.last_reading().cloned()),
             left_by_export: None,
             copies,
-            file_history: self.records.file_history.clone(),
+            file_history: self.records.file_history().clone(),
             answers: Answers::default(),
         })
     }
@@ -88,15 +90,5 @@ impl<'a, H: DataHost> Step<'a, H> {
         let mut in_use = layout.in_memory;
         in_use.retain(|_| layout.storage != Storage::Directory || memory.is_in_use());
         Ok(Live::Uncounted { why, in_use })
-    }
-
-    /// Returns what the last rehearsal showed, as far as it concerned these binaries.
-    fn drained_stage(&self, target: Digest, writer: Digest) -> Stage {
-        let readable = self.records.readable.clone();
-        let readable = readable.filter(|(binaries, _)| *binaries == [target, writer]);
-        Stage::Drained {
-            survivors: self.records.survivors(target).cloned(),
-            readable: readable.map(|(_, reading)| Box::new(reading)),
-        }
     }
 }

@@ -14,7 +14,7 @@ impl<H: DataHost> Step<'_, H> {
         &mut self,
         hold: &Hold,
     ) -> Result<Option<Vec<Finding>>, Unknown> {
-        let Some((mut restart, why)) = self.records.restart.clone().zip(cause_of(hold)) else {
+        let Some((restart, why)) = self.records.restart().zip(cause_of(hold)) else {
             return Ok(None);
         };
         let binary = restart.last_binary();
@@ -22,31 +22,28 @@ impl<H: DataHost> Step<'_, H> {
             return Ok(None);
         }
         let now_ms = self.host.unix_ms();
-        let retry_ms = match restart.task.is_rollback && restart.has_own_files(binary) {
-            true if why.is_interruption() => RETRY_MS.min(restart.task.start_timeout.0 / 2),
+        let retry_ms = match restart.task().is_rollback && restart.has_own_files(binary) {
+            true if why.is_interruption() => RETRY_MS.min(restart.task().start_timeout.0 / 2),
             true => 0,
             // The node fails first, so that the plan does not continue on unchecked data.
             false if !self.host.has_given_up() => return Ok(None),
             false => RETRY_MS,
         };
-        if now_ms.abs_diff(*restart.unchecked_since_unix_ms.get_or_insert(now_ms)) < retry_ms {
-            self.records.restart = Some(restart);
+        let has_replaced_data = restart.task().is_rollback && !restart.has_own_files(binary);
+        let replaced = restart.origin().copy.clone().filter(|_| has_replaced_data);
+        if self.records.record_unchecked(now_ms) < retry_ms {
             return self.store().await.map(|()| None);
         }
         if self.host.process().await? != Process::Running(binary) {
             return Ok(None);
         }
-        if let Some((copy, _)) = restart.origin.copy.clone()
-            && restart.task.is_rollback
-            && !restart.has_own_files(binary)
-        {
-            self.retain_replaced(copy);
+        if let Some((copy, _)) = replaced {
+            self.records.retain_replaced(&copy, now_ms);
         }
-        self.records.end_restart(&restart.task, binary);
+        self.records.add_finding(Finding::NotCompared(why.clone()));
+        let findings = self.records.end_restart(binary);
         self.store().await?;
-        restart.findings.push(Finding::NotCompared(why.clone()));
-        let unreported = self.records.unreported.clone();
-        Ok(Some([unreported, restart.findings].concat()))
+        Ok(Some(findings))
     }
 }
 

@@ -1,13 +1,10 @@
 //! The step after the start: compare the data, and end the restart if nothing is missing.
 
-use super::carry::{catch_up, excuse_sealed, lost_in_crash};
-use super::comparison::compare;
-use super::copies::expire_unusable;
+use super::carry::{catch_up, lost_in_crash};
+use super::comparison::Check;
 use super::host::{DataHost, Process};
-use super::other_files::check_after_start;
 use super::step::Step;
-use crate::data::decision::Reachable;
-use crate::data::records::{Phase, Restart};
+use crate::data::records::Restart;
 use crate::data::values::{Amount, Finding, Hold, Loss, Storage, Unknown};
 use crate::plans::data_policy::OTHER_FILES;
 
@@ -31,20 +28,13 @@ pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
 /// Waiting for it would keep a healthy node out of rotation for good.
 async fn forget_missing_copy(host: &mut impl DataHost) -> Result<bool, Unknown> {
     let mut records = host.load().await?;
-    let Some(restart) = &mut records.restart else {
+    let Some((copy, _)) = records.restart().and_then(|it| it.origin().copy.as_ref()) else {
         return Ok(false);
     };
-    let Some((copy, _)) = restart.origin.copy.take() else {
-        return Ok(false);
-    };
-    if host.copies().await?.iter().any(|it| it.id == copy) {
+    if host.copies().await?.iter().any(|it| it.id == *copy) {
         return Ok(false);
     }
-    let why = Unknown::missing_copy(&copy);
-    restart.findings.push(match restart.origin.reading {
-        Some(_) => Finding::NotSurveyed(why),
-        None => Finding::NotCompared(why),
-    });
+    records.forget_origin_copy();
     host.store(&records).await.map(|()| true)
 }
 
@@ -55,64 +45,63 @@ async fn attempt(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
 
 impl<H: DataHost> Step<'_, H> {
     async fn verify(&mut self) -> Result<Vec<Finding>, Hold> {
-        let Some(restart) = self.records.restart.clone() else {
-            if !self.records.carry.export.is_empty() {
+        let Some(restart) = self.records.restart().cloned() else {
+            if !self.records.carry().export.is_empty() {
                 // The daemon repeats an import that fails.
                 let _ = catch_up(self.host, true).await;
             }
-            return Ok(self.records.unreported.clone());
+            return Ok(self.records.unreported().to_vec());
         };
         let Process::Running(binary) = self.host.process().await? else {
             let detail = "it is not running".to_owned();
             return Err(Unknown::NoResponse { detail }.into());
         };
         // Passing would put a mix of files into rotation, and expire the copy that repairs it.
-        if restart.phase() == Phase::HalfRestored {
+        if restart.is_half_restored() {
             let why =
                 "it was started during the restore of its data directory; repeat the rollback";
             return Err(Unknown::unavailable(why).into());
         }
         // The restart was withdrawn before the stop.
-        if restart.phase() == Phase::NotStarted && binary == restart.origin.binary {
-            self.records.restart = None;
+        if matches!(restart, Restart::Planned(_)) && binary == restart.origin().binary {
+            self.records.drop_restart();
             // The process may have crashed meanwhile. `catch_up` repeats an import that fails.
             let _ = self.import(binary).await;
             self.store().await?;
-            if restart.task.may_convert() {
+            if restart.task().may_convert() {
                 self.delete_conversions().await;
             }
-            return Ok(self.records.unreported.clone());
+            return Ok(self.records.unreported().to_vec());
         }
         // Lost records do not return, and new ones must not hide them. A route may start to work.
-        let mut missing = restart.missing.iter();
-        if missing.any(|loss| !matches!(loss.amount, Amount::NotServed { .. })) {
-            return Err(Hold::Missing(restart.missing));
+        if !restart.lacks_only_access() {
+            return Err(Hold::Missing(restart.missing().to_vec()));
         }
-        let imported = self.import(binary).await;
-        let mut restart = self.records.restart.clone().unwrap_or(restart);
         let mut refused = Vec::new();
-        if let Err(why) = imported {
+        if let Err(why) = self.import(binary).await {
             refused = self.not_imported(&restart, why.clone())?;
             if refused.is_empty() {
-                restart.findings.push(Finding::NotImported(why));
+                self.records.add_finding(Finding::NotImported(why));
             }
         }
-        let (mut verdict, reading) =
-            compare(self.host, &self.records, &mut restart, binary).await?;
+        let mut check = Check {
+            host: self.host,
+            records: &mut self.records,
+            restart: &restart,
+            binary,
+        };
+        let (mut verdict, reading) = check.compare().await?;
         verdict.missing.extend(refused);
-        verdict = excuse_sealed(self.host, &restart, binary, verdict).await?;
-        let emptied = check_after_start(self.host, &mut self.records, &restart, binary).await?;
-        if let Some(loss) = emptied {
+        check.excuse_sealed(&mut verdict).await?;
+        if let Some(loss) = check.check_after_start().await? {
             match restart.policy_for(binary).accepts(OTHER_FILES) {
                 true => verdict.findings.push(Finding::Accepted(loss)),
                 false => verdict.missing.push(loss),
             }
         }
         if !verdict.missing.is_empty() {
-            restart.missing.clone_from(&verdict.missing);
-            // The binary may have started without `before_start`. Its files must not become an origin.
-            restart.started = Some(binary);
-            self.records.restart = Some(restart);
+            self.records
+                .record_unverified(binary, verdict.missing.clone());
             self.store().await?;
             return Err(Hold::Missing(verdict.missing));
         }
@@ -123,36 +112,22 @@ impl<H: DataHost> Step<'_, H> {
             }
         }
         self.retain_lost_data(&restart, &verdict.findings);
-        let records = &mut self.records;
-        let unreported = std::mem::take(&mut records.unreported);
-        let findings = [unreported, restart.findings, verdict.findings].concat();
-        records.unreported = findings.iter().filter(|it| it.is_lost()).cloned().collect();
-        records.carry.lost.clear();
-        records.end_restart(&restart.task, binary);
-        records.last_reading = reading;
+        let findings = self.records.end_compared(binary, reading, verdict.findings);
         // Stored before any copy is deleted, because the restart refers to them.
         self.store().await?;
-        let reachable = Reachable {
-            running: binary,
-            rollback_target: restart.task.rollback_target,
-            is_irreversible: restart.task.is_irreversible && binary == restart.task.target,
-        };
-        let source = restart.task.policy.restore_copy.as_ref();
         // A copy that cannot be deleted now does not keep the node out. The next restart tries again.
         // An outdated `--back-up-data` copy is also deleted by `retire_whole_copies`.
-        if self.host.layout().storage == Storage::Directory
-            && let Ok(()) = expire_unusable(self.host, &mut self.records, reachable, source).await
-        {
-            let _ = self.store().await;
+        if self.host.layout().storage == Storage::Directory {
+            let _ = self.expire_unusable(restart.task(), binary).await;
         }
         Ok(findings)
     }
 
     /// Returns what keeps the node out of rotation after a failed import.
     fn not_imported(&self, restart: &Restart, why: Unknown) -> Result<Vec<Loss>, Unknown> {
-        let total = self.records.carry.export.secrets;
+        let total = self.records.carry().export.secrets;
         let mut models = self.host.layout().in_memory;
-        models.retain(|model| total > 0 && !restart.accepted.contains(model));
+        models.retain(|model| total > 0 && !restart.accepted().contains(model));
         if why.is_interruption() || why.is_login() && !models.is_empty() {
             return Err(why);
         }
@@ -162,26 +137,27 @@ impl<H: DataHost> Step<'_, H> {
     /// Keeps the origin's copy if it holds records that the node now serves without.
     fn retain_lost_data(&mut self, restart: &Restart, findings: &[Finding]) {
         let in_memory = self.host.layout().in_memory;
-        let Some((copy, _)) = &restart.origin.copy else {
+        let Some((copy, _)) = &restart.origin().copy else {
             return;
         };
-        let is_update = !restart.task.is_rollback && restart.task.target != restart.origin.binary;
+        let is_update =
+            !restart.task().is_rollback && restart.task().target != restart.origin().binary;
         // A restored model is compared with its source, so no finding shows what it has discarded.
-        let restores_other_copy = restart.restores.iter().any(|it| it.copy != *copy);
-        let accepts_stored_loss = !restart.task.policy.accept_loss.is_subset(&in_memory);
+        let restores_other_copy = restart.restores().iter().any(|it| it.copy != *copy);
+        let accepts_stored_loss = !restart.task().policy.accept_loss.is_subset(&in_memory);
         if restores_other_copy && accepts_stored_loss && !is_update {
-            self.retain_replaced(copy.clone());
+            self.records.retain_replaced(copy, self.host.unix_ms());
         }
         for finding in findings {
             match finding {
                 Finding::Lost(lost) if !in_memory.contains(&lost.model) => {
-                    self.records.retained.insert(copy.clone(), None);
+                    self.records.retain_lost(copy);
                 }
                 // The copy from before an update stays for its rollback.
                 Finding::Accepted(loss) | Finding::FewerRecords(loss)
                     if !in_memory.contains(&loss.model) && !loss.is_unsaved() && !is_update =>
                 {
-                    self.retain_replaced(copy.clone());
+                    self.records.retain_replaced(copy, self.host.unix_ms());
                 }
                 _ => {}
             }
@@ -192,7 +168,7 @@ impl<H: DataHost> Step<'_, H> {
 /// Forgets the losses that `verify` returned, once the ledger has them.
 pub async fn confirm_reported(host: &mut impl DataHost) -> Result<(), Unknown> {
     let mut records = host.load().await?;
-    if std::mem::take(&mut records.unreported).is_empty() {
+    if !records.confirm_reported() {
         return Ok(());
     }
     host.store(&records).await

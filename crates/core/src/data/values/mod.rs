@@ -21,7 +21,7 @@ pub(super) use self::layout::{Layout, Storage};
 pub(super) use self::other_files::listing::{
     emptied, family, filled, gained, has_wal_name, is_text_log, used_entries,
 };
-pub(super) use self::other_files::{History, OtherFiles, PATH_PREFIX, entry_of};
+pub(super) use self::other_files::{Baseline, History, OtherFiles, PATH_PREFIX, entry_of};
 pub(super) use self::reading::{Amount, Items, Loss, Reading, merge, models_of};
 pub(super) use self::reasons::{Action, Consent, Finding, Hold, does_not_start};
 pub(super) use self::start::{Restore, Start};

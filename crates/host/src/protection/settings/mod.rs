@@ -130,7 +130,7 @@ impl Session<'_> {
             return Err(Refusal::Drift(staged.next.into()));
         }
         // An earlier rehearsal says nothing about these settings.
-        self.state.records.rehearsed = None;
+        self.state.records.forget_rehearsal();
         self.state.settings = Some(staged);
         self.persist().await?;
         Ok(texts)

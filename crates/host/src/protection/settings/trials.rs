@@ -122,7 +122,7 @@ impl Session<'_> {
             }
         }
         // The built-in supervisor gives the old binary its own settings back.
-        let old = match self.state.records.writer {
+        let old = match self.state.records.writer() {
             Some(old) if old != task.target && next.source != Source::Configuration => old,
             _ => return Ok(None),
         };

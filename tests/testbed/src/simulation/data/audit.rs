@@ -56,7 +56,7 @@ impl ModelHost<'_> {
             Ok(_) if data.has_copy(task, CopyKind::WholeDirectory) => {
                 data.promises.has_counted_unsavable = false
             }
-            Ok(_) if data.has_started() => {}
+            Ok(_) if data.records.has_started() => {}
             Ok(_) => {
                 data.promises.has_counted_unsavable = data.step.is_counted
                     && data.has_unsavable_record()
@@ -70,7 +70,10 @@ impl ModelHost<'_> {
     pub fn verify(&mut self) -> Result<Vec<Finding>, Hold> {
         let data = &mut self.host.data;
         data.step = StepFacts::default();
-        let (has_started, earlier) = (data.has_started(), data.records.unreported.clone());
+        let (has_started, earlier) = (
+            data.records.has_started(),
+            data.records.unreported().to_vec(),
+        );
         let result = complete(procedure::verify(self));
         let data = &mut self.host.data;
         if let Ok(findings) = &result
@@ -116,7 +119,7 @@ impl ModelHost<'_> {
                 _ if model == OTHER_FILES => (
                     "R10",
                     // An unverified binary may have emptied the file.
-                    (target.widgets != Widgets::Kept || data.has_started())
+                    (target.widgets != Widgets::Kept || data.records.has_started())
                         && data.has_content(WIDGETS)
                         || data.has_content(LOG)
                         || data.has_copy(task, CopyKind::WholeDirectory),
@@ -144,7 +147,7 @@ impl ModelHost<'_> {
         self.config.can_convert
             && releases.all(|it| it.harm.is_none())
             && data.step.is_counted
-            && !data.has_started()
+            && !data.records.has_started()
             && !data.may_lack(CONVERTED_MODEL)
             && data.has_copy(task, CopyKind::BeforeUpdate)
             && !data.has_copy(task, CopyKind::WholeDirectory)
@@ -152,13 +155,6 @@ impl ModelHost<'_> {
 }
 
 impl Data {
-    fn has_started(&self) -> bool {
-        self.records
-            .restart
-            .as_ref()
-            .is_some_and(|it| it.started.is_some())
-    }
-
     /// Whether the task is a rollback whose target has a copy of this kind.
     fn has_copy(&self, task: &DataTask, kind: CopyKind) -> bool {
         let mut copies = self.copies.values().map(|copy| &copy.info);
@@ -177,7 +173,7 @@ impl Data {
             || policy.accepts(UNSAVED_MODEL)
             || policy.skip_rehearsal
             || task.is_rollback && self.step.has_last_trial_failed
-            || self.has_started()
+            || self.records.has_started()
             || self.has_copy(task, CopyKind::WholeDirectory);
         self.promises.require(
             "R11",

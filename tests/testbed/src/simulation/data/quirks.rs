@@ -133,7 +133,7 @@ impl ModelHost<'_> {
     pub(super) fn begin_long_request(&mut self) {
         let data = &self.host.data;
         if data.fence.is_none()
-            && data.records.restart.is_none()
+            && data.records.restart().is_none()
             && self.host.is_healthy(self.now_ms)
             && self.draws(Quirk::LongRequests, 500)
         {

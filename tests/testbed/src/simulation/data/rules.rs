@@ -190,8 +190,7 @@ impl Data {
         self.started_at = self.vault_clock;
         let start = |data: &mut Self| data.memory = conduct.start(&mut data.files, false);
         // What a verified release does when it restarts by itself is not the updater's doing.
-        let has_started = self.records.restart.as_ref().and_then(|it| it.started);
-        if promises.served_by == Some(binary) && has_started.is_none() {
+        if promises.served_by == Some(binary) && !self.records.has_started() {
             start(self);
             self.promises.acknowledged = self.memory.clone();
         } else {
@@ -252,7 +251,7 @@ impl Data {
             let what = "serves without acknowledged writes to";
             self.promises.require("R6", is_allowed, what, model);
         }
-        if self.records.restart.is_none() {
+        if self.records.restart().is_none() {
             self.promises = Promises {
                 served_by: Some(binary),
                 widgets: conduct.served_widgets(&self.files),

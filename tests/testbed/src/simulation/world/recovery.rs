@@ -220,7 +220,10 @@ impl World {
         let is_plan_active = self.member(id).state.active_plan().is_some();
         let losses = self.with_data(id, |model| {
             let records = &model.host.data.records;
-            if !model.config.uses_vault || !records.carry.is_followed || records.restart.is_some() {
+            if !model.config.uses_vault
+                || !records.carry().is_followed
+                || records.restart().is_some()
+            {
                 return Vec::new();
             }
             let _ = complete(procedure::catch_up(model, is_plan_active));

@@ -1,8 +1,7 @@
 //! Decides whether a fence may outlast the host's attempts at a restart.
 
 use crate::base::digest::Digest;
-use crate::data::records::{Phase, Records, Restart};
-use crate::data::values::Amount;
+use crate::data::records::{Records, Restart};
 use crate::fleet::observation::Database;
 use crate::fleet::view::Sample;
 
@@ -71,7 +70,7 @@ pub fn review(
     responds: bool,
     earlier: Option<(Cause, u64)>,
 ) -> Review {
-    let restart = records.restart.as_ref();
+    let restart = records.restart();
     let Some(binary) = database.digest.or(database.installed) else {
         return Review::Keep(Cause::NoResponse);
     };
@@ -80,8 +79,9 @@ pub fn review(
         _ => Review::Keep(cause),
     };
     // After a failed restart, an unbroken fence lets the rollback restore the settings.
-    let is_back =
-        |it: &Restart| it.has_own_files(binary) && (it.task.is_rollback || it.started.is_none());
+    let is_back = |it: &Restart| {
+        it.has_own_files(binary) && (it.task().is_rollback || !records.has_started())
+    };
     match restart.and_then(|it| it.reason_to_shut_out(binary)) {
         Some(cause) => Review::Keep(cause),
         None if database.healthy => keep_briefly(Cause::Checking),
@@ -94,17 +94,15 @@ pub fn review(
 impl Restart {
     /// Returns why clients could make a loss permanent while `binary` runs, if they could.
     pub(crate) fn reason_to_shut_out(&self, binary: Digest) -> Option<Cause> {
-        let mut missing = self.missing.iter();
-        let is_only_uncounted = missing.all(|it| matches!(it.amount, Amount::NotServed { .. }));
-        let can_roll_back = self.is_update(binary) && !self.task.is_irreversible;
-        if !self.unfinished.is_empty() || self.phase() == Phase::HalfRestored {
+        if !self.is_restored() {
             Some(Cause::RestoreIncomplete)
-        } else if self.has_own_files(binary) && is_only_uncounted {
+        } else if self.has_own_files(binary) && self.lacks_only_access() {
             None
-        } else if !self.missing.is_empty() {
+        } else if !self.missing().is_empty() {
             Some(Cause::DataMissing)
         } else {
-            (can_roll_back || !self.suspect.is_subset(&self.accepted)).then_some(Cause::Unverified)
+            let is_suspect = !self.suspect().is_subset(self.accepted());
+            (self.can_roll_back(binary) || is_suspect).then_some(Cause::Unverified)
         }
     }
 }

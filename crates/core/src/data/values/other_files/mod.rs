@@ -42,12 +42,12 @@ pub struct History {
 
 /// What a new release wrote before any client reached it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Baseline {
+pub(crate) struct Baseline {
     /// The previous binary and the new one.
-    binaries: [Digest; 2],
+    pub binaries: [Digest; 2],
     /// Only a rehearsal shows what the release writes at its stop.
-    is_rehearsed: bool,
-    files: OtherFiles,
+    pub is_rehearsed: bool,
+    pub files: OtherFiles,
 }
 
 impl OtherFile {
@@ -61,20 +61,11 @@ impl OtherFile {
 }
 
 impl History {
-    pub(crate) fn add_baseline(
-        &mut self,
-        binaries: [Digest; 2],
-        is_rehearsed: bool,
-        files: OtherFiles,
-    ) {
+    pub(crate) fn add_baseline(&mut self, new: Baseline) {
         let all = &mut self.baselines;
-        all.retain(|it| (it.binaries, it.is_rehearsed) != (binaries, is_rehearsed));
-        if !files.is_empty() {
-            all.push(Baseline {
-                binaries,
-                is_rehearsed,
-                files,
-            });
+        all.retain(|it| (it.binaries, it.is_rehearsed) != (new.binaries, new.is_rehearsed));
+        if !new.files.is_empty() {
+            all.push(new);
         }
         all.drain(..all.len().saturating_sub(BASELINES_MAX));
     }
