@@ -229,8 +229,8 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     patch(
         "stale-log-stays",
         "crates/core/src/data/decision/other_files.rs",
-        "start = with_restore(start, copy, &to_restore);",
-        "if !PLANTED { start = with_restore(start, copy, &to_restore); }",
+        "add_restore(start, copy, &to_restore);",
+        "if !PLANTED { add_restore(start, copy, &to_restore); }",
     ),
     // R13: a restore pairs old files with a newer log.
     patch(

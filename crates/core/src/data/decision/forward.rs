@@ -10,11 +10,11 @@
 //! because it returns to the files from before that rollback's conversions.
 
 use super::conversion::Conversions;
-use super::proposal::{Judgement, consent, keep_files, survivors};
+use super::proposal::{Proposal, consent, keep_files, survivors};
 use crate::data::evidence::{self, Facts, Situation, Stop, lost_with_process};
 use crate::data::values::{Hold, Loss, Start, does_not_start, merge};
 
-pub(super) fn propose(facts: &Facts) -> Result<Judgement, Stop> {
+pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     let mut known = merge(facts.situation.missing(), lost_in_last_attempt(facts));
     let may_convert = facts.situation.undoes_conversion()
         || facts.task.is_downgrade && !facts.layout.convertible.is_empty();
@@ -53,7 +53,7 @@ pub(super) fn propose(facts: &Facts) -> Result<Judgement, Stop> {
         findings: evidence.findings,
         ..Start::default()
     };
-    Ok(Judgement { losses, start })
+    Ok(Proposal { losses, start })
 }
 
 /// Whether a start without a trial would replace converted files with ones that only their writer

@@ -1,19 +1,10 @@
 //! Decides what happens to a node's data before a binary starts: nothing, a restore, a conversion
 //! or a refusal. Every update, restart, retry and rollback comes here.
 //!
-//! `choose_restore` picks the first row that applies:
-//!
-//! | Task | `RestoreChoice` | Restores | Loses |
-//! |---|---|---|---|
-//! | `--restore-copy` | `NamedModels` | The models in `--accept-loss` | Their later changes |
-//! | Update or restart | `Nothing` | Nothing | What the target cannot read |
-//! | Rollback of `--back-up-data` | `WholeCopy` | Every file | All later changes |
-//! | Other rollback | `UnreadableModels` | What can be neither read nor converted | Its later changes |
-//!
-//! A row only proposes a start and lists its losses. Every proposal then passes `require_consent`,
-//! which refuses it unless `--accept-loss` covers each model with a loss. An automatic rollback
-//! accepts no loss, so it proceeds only if it keeps everything. The exception is a database without a
-//! data directory: see `without_directory`.
+//! The module for the task's `RestoreChoice` proposes a start and lists its losses. Every proposal
+//! then passes `require_consent`, which refuses it unless `--accept-loss` covers each model with a loss.
+//! An automatic rollback accepts no loss, so it proceeds only if it keeps everything. The exception is
+//! a database without a data directory: see `without_directory`.
 //!
 //! `--accept-loss` covers the models that it names (`DataPolicy::accepts`). If it names `other-files`,
 //! it also covers `Layout::in_other_files`. `Facts::consent_covers` tests for both.
@@ -33,7 +24,7 @@ use std::collections::BTreeSet;
 pub(super) use self::expiry::Reachable;
 pub(super) use self::other_files::finished_trial;
 pub(super) use self::proposal::consent;
-use self::proposal::{Judgement, keep_files, uncounted_changes};
+use self::proposal::{Proposal, keep_files, uncounted_changes};
 pub(super) use self::verification::{Basis, Expected, Tolerance, Verdict, is_explained, judge};
 use crate::data::evidence::{Facts, Live, Situation, Stop, lost_with_process};
 use crate::data::values::{
@@ -41,12 +32,16 @@ use crate::data::values::{
     Start, Storage, Unknown, merge, models_of, newest,
 };
 
-/// What a task restores. See the module's table.
+/// What a task restores.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RestoreChoice {
+    /// `--restore-copy` restores the models in `--accept-loss`, and loses their later changes.
     NamedModels(CopyId),
+    /// An update or a restart loses only what the target cannot read.
     Nothing,
+    /// The rollback of `--back-up-data` restores every file, and loses all later changes.
     WholeCopy(CopyId),
+    /// Any other rollback restores what can be neither read nor converted.
     UnreadableModels,
 }
 
@@ -74,11 +69,13 @@ pub fn decide(facts: &Facts) -> Result<Start, Stop> {
 
 /// Confirms or refuses an earlier decision, now that the database has exited and saved everything.
 pub(super) fn decide_after_stop(facts: &Facts, start: &Start) -> Result<Start, Stop> {
-    require_consent(facts, other_files::losses(facts, start)?)
+    let mut start = start.clone();
+    let losses = other_files::losses(facts, &mut start)?;
+    require_consent(facts, Proposal { losses, start })
 }
 
 /// Returns the start that the task calls for, and what it would lose of the stored models.
-fn propose(facts: &Facts) -> Result<Judgement, Stop> {
+fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     let mut proposed = match choose_restore(&facts.task, &facts.copies) {
         _ if facts.layout.storage != Storage::Directory => keep_files(without_directory(facts)?),
         RestoreChoice::NamedModels(copy) => named_models::propose(facts, &copy)?,
@@ -95,19 +92,19 @@ fn propose(facts: &Facts) -> Result<Judgement, Stop> {
 
 /// Proposes the rollback of `roll --back-up-data`. An operator who requests it has confirmed that
 /// later writes are discarded, so only an automatic rollback counts them as a loss.
-fn propose_whole_copy(facts: &Facts, copy: &CopyId) -> Result<Judgement, Stop> {
+fn propose_whole_copy(facts: &Facts, copy: &CopyId) -> Result<Proposal, Stop> {
     let losses = match facts.task.policy.recovery {
         true => uncounted_changes(&facts.changed_since(copy)?),
         false => Vec::new(),
     };
     let start = Start::on_whole_copy(copy);
-    Ok(Judgement { losses, start })
+    Ok(Proposal { losses, start })
 }
 
 /// Adds what any start can lose: files that no model explains, unsaved records, and memory.
-fn add_common_losses(facts: &Facts, proposal: Judgement) -> Result<Judgement, Stop> {
-    let Judgement { losses, start } = other_files::losses(facts, &proposal.start)?;
-    let mut losses = merge(proposal.losses, losses);
+fn add_common_losses(facts: &Facts, proposal: Proposal) -> Result<Proposal, Stop> {
+    let mut start = proposal.start;
+    let mut losses = merge(proposal.losses, other_files::losses(facts, &mut start)?);
     // `Some` means that an export ran, even if it left nothing out. The target then need not read the
     // models in memory from the files. `lost_with_process` adds what was left out.
     if facts.left_by_export.is_some() {
@@ -118,12 +115,12 @@ fn add_common_losses(facts: &Facts, proposal: Judgement) -> Result<Judgement, St
     let survivors = start.survivors.as_ref().or(facts.survivors());
     let in_memory = lost_with_process(facts, survivors.unwrap_or(&BTreeSet::new()));
     let losses = merge(merge(losses, unsaved), in_memory);
-    Ok(Judgement { losses, start })
+    Ok(Proposal { losses, start })
 }
 
 /// Returns the proposed start if the policy accepts every loss.
-fn require_consent(facts: &Facts, proposal: Judgement) -> Result<Start, Stop> {
-    let Judgement { losses, mut start } = proposal;
+fn require_consent(facts: &Facts, proposal: Proposal) -> Result<Start, Stop> {
+    let Proposal { losses, mut start } = proposal;
     let policy = &facts.task.policy;
     let (accepted, refused): (Vec<_>, Vec<_>) = losses
         .into_iter()

@@ -1,23 +1,16 @@
 //! Proposes `restart --restore-copy`. It restores only the models that `--accept-loss` covers, so the
 //! operator has accepted the loss of their later changes.
-//!
-//! | Case, in order | Refusal |
-//! |---|---|
-//! | The copy is absent or holds a conversion | `NoSuchCopy` |
-//! | No named model has files | `NothingToRestore` |
-//! | A name is unknown | `NoSuchModel` |
-//! | The target fails its trial on the copy | `DoesNotStart`, `UnreadableCopy` |
 
 use std::collections::BTreeSet;
 
-use super::proposal::{Judgement, survivors};
+use super::proposal::{Proposal, survivors};
 use crate::data::evidence::{Facts, Stop};
 use crate::data::values::{
     Amount, CopyId, Files, Hold, Loss, Reading, Restore, Start, does_not_start, merge,
 };
 use crate::plans::data_policy::{OTHER_FILES, REPLICATED_WRITES};
 
-pub(super) fn propose(facts: &Facts, copy: &CopyId) -> Result<Judgement, Stop> {
+pub(super) fn propose(facts: &Facts, copy: &CopyId) -> Result<Proposal, Stop> {
     // A converted copy lacks every other model.
     if copy.is_converted() || !facts.copies.iter().any(|known| known.id == *copy) {
         return Err(Hold::NoSuchCopy(copy.clone()).into());
@@ -36,7 +29,7 @@ pub(super) fn propose(facts: &Facts, copy: &CopyId) -> Result<Judgement, Stop> {
         restores: vec![Restore::of_models(copy, models, expected)],
         ..Start::default()
     };
-    Ok(Judgement { losses, start })
+    Ok(Proposal { losses, start })
 }
 
 /// Fails if there are no `models` to restore, or if another name in `--accept-loss` is unknown.

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::proposal::{Judgement, uncounted_changes};
+use super::proposal::uncounted_changes;
 use crate::base::digest::Digest;
 use crate::data::evidence::{
     Facts, Live, Question, Risk, Rollback, Situation, Stop, collapsed, filled_entries,
@@ -18,36 +18,28 @@ use crate::plans::data_policy::OTHER_FILES;
 /// Stands for the listing of a copy that does not exist.
 static NO_FILES: OtherFiles = OtherFiles::new();
 
-impl Judgement {
-    fn new(start: Start, lost: Option<Amount>) -> Self {
-        let losses = Vec::from_iter(lost.map(|amount| Loss::new(OTHER_FILES, amount)));
-        Self { losses, start }
-    }
-}
-
-/// Returns what `start` would lose of these files.
-pub fn losses(facts: &Facts, start: &Start) -> Result<Judgement, Stop> {
-    let mut start = start.clone();
+/// Returns what `start` would lose of these files. Adds to it the restores that the losses entail, and
+/// the entries found safe.
+pub fn losses(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
     if facts.layout.storage != Storage::Directory || start.restores_backup {
-        return Ok(Judgement::new(start, None));
+        return Ok(Vec::new());
     }
     let binaries = [facts.writer, facts.task.target];
     start.cleared_entries = facts.file_history.cleared(binaries);
-    let missing = still_missing(facts, start)?;
-    let Judgement { losses, start } = if facts.survivors().is_some() && facts.live != Live::Stopped
-    {
+    let missing = still_missing(facts, start)?.map(|it| Loss::new(OTHER_FILES, it));
+    let losses = if facts.survivors().is_some() && facts.live != Live::Stopped {
         // The rehearsal has passed, and the live stop shows more than another trial would.
-        Judgement::new(missing.start, None)
+        Vec::new()
     } else if facts.task.is_rollback || facts.task.policy.restore_copy.is_some() {
-        roll_back(facts, missing.start)?
+        roll_back(facts, start)?
     } else {
-        go_forward(facts, missing.start)?
+        Vec::from_iter(go_forward(facts, start)?)
     };
-    let mut losses = merge(missing.losses, losses);
+    let mut losses = merge(Vec::from_iter(missing), losses);
     if !losses.is_empty() {
         losses.extend(cost_of_consent(facts)?);
     }
-    Ok(Judgement { losses, start })
+    Ok(losses)
 }
 
 /// Returns a trial that has already run and cleanly stopped these binaries.
@@ -61,15 +53,15 @@ pub fn finished_trial<'a>(facts: &'a Facts, binaries: &[Digest]) -> Option<&'a T
 
 /// Returns what an unverified binary has emptied. Clients may have written since, so even the restore
 /// of those files needs consent.
-fn still_missing(facts: &Facts, start: Start) -> Result<Judgement, Stop> {
+fn still_missing(facts: &Facts, start: &mut Start) -> Result<Option<Amount>, Stop> {
     let Situation::Exposed { missing, .. } = &facts.situation else {
-        return Ok(Judgement::new(start, None));
+        return Ok(None);
     };
     let known = missing.iter().find(|it| it.model == OTHER_FILES);
     let goes_back = facts.task.is_rollback && facts.writer != facts.task.target;
     let own_copy = facts.targets_copy(CopyKind::BeforeUpdate);
     let Some(copy) = own_copy.filter(|_| goes_back) else {
-        return Ok(Judgement::new(start, known.map(|it| it.amount.clone())));
+        return Ok(known.map(|it| it.amount.clone()));
     };
     let paths = match known.map(|it| &it.amount) {
         Some(Amount::Files(paths)) => paths.clone(),
@@ -79,9 +71,8 @@ fn still_missing(facts: &Facts, start: Start) -> Result<Judgement, Stop> {
             list(facts, Files::Live)?,
         ),
     };
-    let start = with_restore(start, copy, &paths);
-    let lost = (!paths.is_empty()).then(|| Amount::ChangesSince(copy.clone()));
-    Ok(Judgement::new(start, lost))
+    add_restore(start, copy, &paths);
+    Ok((!paths.is_empty()).then(|| Amount::ChangesSince(copy.clone())))
 }
 
 /// Returns the changes to further models that the consent would discard. With `--restore-copy` or
@@ -110,36 +101,35 @@ fn possibly_changed(facts: &Facts, copy: &CopyId) -> Result<BTreeSet<String>, St
 }
 
 /// Returns the files that the new release empties in its trial. An update restores nothing.
-fn go_forward(facts: &Facts, mut start: Start) -> Result<Judgement, Stop> {
+fn go_forward(facts: &Facts, start: &mut Start) -> Result<Option<Loss>, Stop> {
     let binaries = [facts.writer, facts.task.target];
     if facts.writer == facts.task.target
         || facts.task.policy.skip_rehearsal
         || finished_trial(facts, &binaries).is_none()
             && filled_entries(list(facts, facts.files())?).is_empty()
     {
-        return Ok(Judgement::new(start, None));
+        return Ok(None);
     }
     // Without this trial, the files are still judged after the restart.
     let Some([old, new, ..]) = trial(facts, &binaries)?.map(|it| &it.stops[..]) else {
-        return Ok(Judgement::new(start, None));
+        return Ok(None);
     };
     // These entries were rehearsed, which `check_after_start` relies on. A rollback does not take them
     // for its `safe_entries`, because `History` stores them with the writer and the target in order.
     start.cleared_entries = filled_entries(old);
     let lost = collapsed(old, new);
-    let amount = (!lost.is_empty()).then_some(Amount::Files(lost));
-    Ok(Judgement::new(start, amount))
+    Ok((!lost.is_empty()).then_some(Loss::new(OTHER_FILES, Amount::Files(lost))))
 }
 
 /// Returns the losses that `file_risks` finds in a rollback or a restore, and adds their restores.
-fn roll_back(facts: &Facts, mut start: Start) -> Result<Judgement, Stop> {
-    let Some(rollback) = gather(facts, &start)? else {
-        return Ok(Judgement::new(start, None));
+fn roll_back(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
+    let Some(rollback) = gather(facts, start)? else {
+        return Ok(Vec::new());
     };
     let risks = rollback.risks();
     if risks.is_empty() {
         start.cleared_entries = rollback.safe_entries();
-        return Ok(Judgement::new(start, None));
+        return Ok(Vec::new());
     }
     let paths_with = |kinds: &[Risk]| -> Vec<String> {
         let paths = risks.keys().filter(|path| kinds.contains(&risks[*path]));
@@ -149,7 +139,7 @@ fn roll_back(facts: &Facts, mut start: Start) -> Result<Judgement, Stop> {
     let mut unread = paths_with(&[Risk::Unreadable, Risk::Hidden]);
     unread.retain(|path| rollback.now.contains_key(path));
 
-    let source = source_copy(facts, &start);
+    let source = source_copy(facts, start);
     let mut losses = vec![discarded_changes(source.as_ref(), unread)];
     if let Some(copy) = &source {
         if rollback.revives_log(&to_restore) {
@@ -160,10 +150,10 @@ fn roll_back(facts: &Facts, mut start: Start) -> Result<Judgement, Stop> {
         }
         // A running database's files may still change, so the decision after its stop selects them.
         if facts.live == Live::Stopped {
-            start = with_restore(start, copy, &to_restore);
+            add_restore(start, copy, &to_restore);
         }
     }
-    Ok(Judgement { losses, start })
+    Ok(losses)
 }
 
 /// Returns the copy that the files return to: the one of the restored models, or else the target's own.
@@ -242,7 +232,7 @@ fn discarded_changes(source: Option<&CopyId>, unread: Vec<String>) -> Loss {
 }
 
 /// Adds the restore of the entries that contain `paths`.
-fn with_restore(mut start: Start, copy: &CopyId, paths: &[String]) -> Start {
+fn add_restore(start: &mut Start, copy: &CopyId, paths: &[String]) {
     let as_model = |path: &String| format!("{PATH_PREFIX}{}", entry_of(path));
     let mut entries: BTreeSet<String> = paths.iter().map(as_model).collect();
     for planned in start.restores.iter().flat_map(|it| &it.models) {
@@ -251,7 +241,6 @@ fn with_restore(mut start: Start, copy: &CopyId, paths: &[String]) -> Start {
     if !entries.is_empty() {
         start.restores.push(Restore::of_models(copy, entries, None));
     }
-    start
 }
 
 fn list(facts: &Facts, files: Files) -> Result<&OtherFiles, Stop> {

@@ -6,9 +6,8 @@ use crate::data::evidence::Facts;
 use crate::data::values::{Amount, Consent, Loss, Reading, Start};
 use crate::plans::data_policy::DataPolicy;
 
-pub struct Judgement {
+pub struct Proposal {
     pub losses: Vec<Loss>,
-    /// The planned start, with the restores that the losses entail and the entries found safe.
     pub start: Start,
 }
 
@@ -22,9 +21,9 @@ pub fn consent(policy: &DataPolicy, mut models: BTreeSet<String>) -> Consent {
 }
 
 /// Proposes a start on the files as they are.
-pub fn keep_files(losses: Vec<Loss>) -> Judgement {
+pub fn keep_files(losses: Vec<Loss>) -> Proposal {
     let start = Start::default();
-    Judgement { losses, start }
+    Proposal { losses, start }
 }
 
 /// Returns the loss of an unknown number of changes in each model.

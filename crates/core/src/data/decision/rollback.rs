@@ -16,14 +16,14 @@ use std::collections::BTreeSet;
 
 use super::conversion::{Conversions, Outcome, convert};
 use super::named_models::{covered_restorable, explicitly_named};
-use super::proposal::{Judgement, keep_files, survivors, uncounted_changes};
+use super::proposal::{Proposal, keep_files, survivors, uncounted_changes};
 use crate::data::evidence::{self, Evidence, Facts, Live, Situation, Stop};
 use crate::data::values::{
     Amount, CopyId, CopyKind, Hold, Loss, Read, Reading, Restore, Start, Unknown, does_not_start,
     merge, models_of,
 };
 
-pub(super) fn propose(facts: &Facts) -> Result<Judgement, Stop> {
+pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     let copy = facts.targets_copy(CopyKind::BeforeUpdate);
     if gets_own_files(facts, copy)? {
         return evidence::only_unsaved(facts).map(keep_files);
@@ -73,7 +73,7 @@ fn saves_at_stop(live: &Reading) -> bool {
 }
 
 /// Proposes to restore exactly the models that `--accept-loss` covers.
-fn without_trial(facts: &Facts, copy: Option<&CopyId>) -> Judgement {
+fn without_trial(facts: &Facts, copy: Option<&CopyId>) -> Proposal {
     let missing = facts.situation.missing();
     let models = covered_restorable(facts);
     let Some(copy) = copy.filter(|_| !models.is_empty()) else {
@@ -83,12 +83,12 @@ fn without_trial(facts: &Facts, copy: Option<&CopyId>) -> Judgement {
     let mut start = Start::default();
     start.restores.push(Restore::of_models(copy, models, None));
     let losses = merge(changes, missing);
-    Judgement { losses, start }
+    Proposal { losses, start }
 }
 
 /// Proposes the conversions with which a rehearsed rollback keeps everything, so that the drained
 /// node need not wait for the same trials again.
-fn as_rehearsed(facts: &Facts) -> Result<Option<Judgement>, Stop> {
+fn as_rehearsed(facts: &Facts) -> Result<Option<Proposal>, Stop> {
     let Some(models) = evidence::unrehearsed(facts) else {
         return Ok(None);
     };
@@ -107,7 +107,7 @@ fn after_trial(
     facts: &Facts,
     copy: Option<&CopyId>,
     evidence: Evidence<'_>,
-) -> Result<Judgement, Stop> {
+) -> Result<Proposal, Stop> {
     let readable = evidence.proven_readable();
     let conversions = Conversions::of(facts, &evidence.shortfall.unreadable)?;
     let unsaved = conversions.remaining(evidence.shortfall.unsaved);
@@ -128,7 +128,7 @@ fn after_trial(
         findings: evidence.findings,
         ..Start::default()
     };
-    Ok(Judgement { losses, start })
+    Ok(Proposal { losses, start })
 }
 
 /// Returns the models that have been written since the copy, but that neither binary can count.

@@ -1,12 +1,4 @@
 //! The input of the decision about a node's data. Nothing here decides or changes anything.
-//!
-//! | Fact | Tells the decision |
-//! |---|---|
-//! | `Layout` | Where each model is stored, and what the host can do with it |
-//! | `Situation` | Which `Files` hold every acknowledged write |
-//! | `Stage` | Whether the node still serves, and what its rehearsal showed |
-//! | `Live` | What the process holds. A failed count is `Uncounted`, never an empty reading |
-//! | `Answers` | The expensive facts that it has asked for so far |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,7 +42,7 @@ pub enum Stage {
     },
 }
 
-/// What the process that wrote the files holds now.
+/// What the process that wrote the files holds now. A failed count is never an empty reading.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Live {
     Counted(Reading),

@@ -17,25 +17,6 @@
 //!
 //! `is_log` wins over `is_text_log`: a `server.log` that a restart empties is treated as a write-ahead
 //! log, because its name does not prove that it holds no records.
-//!
-//! `suspects` selects the files that have changed since the copy. The first row that applies to such
-//! a file is its `Case`. "Log" means `is_log`, and "ignores" means `Comparison::is_ignored`.
-//!
-//! | Case | The file | Risk |
-//! |---|---|---|
-//! | `Renamed` | Is no log, and replaces a file of the copy under a name that the target ignores | `Unreadable`, under both names |
-//! | `IgnoredModel` | Has client writes, the target ignores it, and the writer's trial shows that it is no log | `Hidden` |
-//! | `IgnoredPossibleLog` | Has client writes, and the target ignores it | `Unreadable` |
-//! | `UnappliedLog` | Is a log with client writes, and the target reads fewer records | `Unreadable` |
-//! | `Destroyed` | Is emptied or deleted in the target's trial, and neither `has_wal_name` nor `is_text_log` | `Unreadable` |
-//! | `LogOfRestoredModels` | Is a log with client writes or whose entry has content in the copy, and models are restored | `Mismatched` |
-//! | `Safe` | Is none of these | None |
-//!
-//! `Renamed` is first, because only it also restores the old name. `IgnoredModel` is the exception to
-//! the row below it. `Mismatched` is last, because `Unreadable` applies even if no model is restored.
-//!
-//! A `Safe` file has no client writes, or the target does not ignore it. No trial has shown that the
-//! target loses its content, and it has no client write to replay over a restored model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,14 +67,23 @@ pub enum Risk {
     Mismatched,
 }
 
+/// What a rollback does to a file that has changed since the copy. The first case that applies counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Case {
+    /// It is no log, and replaces a file of the copy under a name that the target ignores. This case is
+    /// first, because only it also restores the old name.
     Renamed,
+    /// It has client writes, the target ignores it, and the writer's trial shows that it is no log.
     IgnoredModel,
+    /// It has client writes, and the target ignores it.
     IgnoredPossibleLog,
+    /// It is a log with client writes, and the target reads fewer records.
     UnappliedLog,
+    /// It has `collapsed` in the target's trial.
     Destroyed,
+    /// It is a log with content, now or in the copy, and models are restored.
     LogOfRestoredModels,
+    /// No trial shows that the target loses it, and it has no write to replay over a restored model.
     Safe,
 }
 

@@ -1,11 +1,5 @@
 //! Forecasts a rollback during the rehearsal of an update. The result only informs the operator:
 //! a real rollback gathers its own evidence.
-//!
-//! | The old binary, on the files that the new one saved | Finding |
-//! |---|---|
-//! | Does not start | `RollbackWouldLose`, without figures |
-//! | Reads less of a model that the new one can export in full | `RollbackConverts` |
-//! | Reads less of another model | `RollbackWouldLose` |
 
 use super::facts::Facts;
 use super::questions::Stop;

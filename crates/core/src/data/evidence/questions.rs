@@ -1,14 +1,7 @@
 //! The facts that are expensive to gather, and how the pure decision asks for them.
 //!
 //! The decision looks such a fact up in `Answers`. A missing or failed answer stops it, so neither
-//! can be taken for evidence:
-//!
-//! | Answer | Lookup returns | What follows |
-//! |---|---|---|
-//! | Present | The fact | The decision continues |
-//! | Absent | `Stop::Ask` | `procedure` gathers it, and runs the decision again |
-//! | Failed | `Hold::NotRehearsed` | A refusal that may advise `--skip-rehearsal` |
-//! | Failed while a loss is suspected | `Hold::Failed` | A refusal without that advice |
+//! can be taken for evidence.
 
 use std::collections::BTreeSet;
 
@@ -36,6 +29,7 @@ pub enum Question {
 /// Why the decision is not a start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Stop {
+    /// `procedure` gathers the fact, and runs the decision again.
     Ask(Question),
     Hold(Hold),
 }

@@ -4,16 +4,6 @@
 //! nothing from a file. A lower count than the live database's only prompts that comparison, because
 //! clients delete records and keys expire.
 //!
-//! The first row that applies is the `Case`:
-//!
-//! | Case | Condition | Losses |
-//! |---|---|---|
-//! | `CountsAgree` | The target reads all that the live database counts, and no values are compared | None |
-//! | `WriterReads` | The binary that wrote the files starts on them | What it reads and the target does not. Inconclusive if the target then fails to start |
-//! | `NoOtherReader` | There is no live count | The damage that the target itself finds |
-//! | `AwaitsDrain` | A rollback is being rehearsed | None until the decision after the drain |
-//! | `OnlyLiveCount` | Otherwise | The lower counts that a recount confirms |
-//!
 //! Every case also reports the files that the target newly gets nothing from, and what an
 //! unverified binary has already lost. The parent module defines hidden, ignored, unread and damage.
 
@@ -41,13 +31,16 @@ pub struct Shortfall {
 /// What the target's reading is compared with.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Case<'a> {
+    /// The target reads all that the live database counts, and no values are compared.
     CountsAgree,
     /// What the writer read, and what the target read after it, if it started then.
     WriterReads(&'a Reading, Option<&'a Reading>),
+    /// The writer does not start and there is no live count, so only the target can find damage.
     NoOtherReader,
     /// The writer does not start, and clients still change the live count. Refusing on that count
     /// could block the rollback of a broken binary, so the drained node is tried again.
     AwaitsDrain,
+    /// The writer does not start. A lower count is a loss if a recount confirms it.
     OnlyLiveCount(&'a Reading),
 }
 
