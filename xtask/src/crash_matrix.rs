@@ -2,11 +2,8 @@
 //! and prints a table of the outcomes. `tests/e2e/crash_matrix.rs` defines the combinations (cells)
 //! and their expected outcomes.
 
-use crate::executables::ignored_tests;
-use crate::setup;
 use crate::shell::{Failure, run};
-
-pub const TEST: &str = "crash_matrix::every_cell";
+use crate::{selection, setup};
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     if let Some(argument) = arguments.first() {
@@ -15,5 +12,5 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         )));
     }
     let build_env = setup::test_env()?;
-    run(ignored_tests(&build_env, "e2e")?.args(["--exact", TEST]))
+    run(&mut selection::row("crash-matrix")?.test_command(&build_env)?)
 }

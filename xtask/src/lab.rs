@@ -13,21 +13,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::executables::ignored_tests;
 use crate::real_aegis::{NEW, OLD, ensure_server};
 use crate::setup::{self, BuildEnv};
 use crate::shell::{Failure, error_at, log, run};
-use crate::{dist, packages, real_aegis, released};
-
-/// Filters for the ignored end-to-end tests that `setups`, `upgrade` and `--data` run.
-pub const SETUP_TESTS: &str = "host_setups";
-pub const UPGRADE_TESTS: &str = "real_aegis::package_upgrade";
-pub const DATA_TESTS: &str = "real_aegis::packaged";
-/// `setups` leaves these slow tests to `cargo xtask suites`.
-pub const POWER_CUT_TESTS: &str = "host_setups::power_cuts::";
+use crate::{dist, packages, released, selection};
 
 /// The commit and version of the release that moves nodes, but never replaces their shared binary.
-const UPGRADED_RELEASE: (&str, &str) = ("5f6b0fe0", "0.3.0");
+pub const UPGRADED_RELEASE: (&str, &str) = ("5f6b0fe0", "0.3.0");
+/// The commit and version of the last release that exports no secrets at shutdown.
+pub const RELEASE_WITHOUT_EXPORT: (&str, &str) = ("72ad7d90", "0.4.0");
 
 /// The hosts see this machine's root directory, so their programs are installed here too.
 const TOOLS: &[packages::Tool] = &[
@@ -55,13 +49,13 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         [manager @ ("systemd" | "pm2"), "--aegis"] => (*manager, true),
         [manager @ ("systemd" | "pm2"), "--data"] => {
             packages::install_missing(&[UFW])?;
-            return run_tests(DATA_TESTS, manager);
+            return run_tests(&format!("lab {manager} --data"), None);
         }
         ["setups"] => {
             packages::install_missing(&[UFW, PYTHON_REQUESTS])?;
-            return run_tests(SETUP_TESTS, "");
+            return run_tests("lab setups", Some(RELEASE_WITHOUT_EXPORT));
         }
-        ["upgrade"] => return test_package_upgrade(),
+        ["upgrade"] => return run_tests("lab upgrade", Some(UPGRADED_RELEASE)),
         ["ansible"] => return test_ansible_role(),
         _ => {
             return Err(Failure(
@@ -101,8 +95,8 @@ pub fn package_to_test(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
     fs::canonicalize(&path).map_err(error_at(&path))
 }
 
-pub fn released_package(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
-    let (commit, version) = UPGRADED_RELEASE;
+pub fn released_package(build_env: &BuildEnv, release: (&str, &str)) -> Result<PathBuf, Failure> {
+    let (commit, version) = release;
     let (commit, program) = released::build(build_env, commit)?;
     dist::package_of(&released::unpack(build_env, &commit)?, &program, version)
 }
@@ -124,33 +118,16 @@ fn test_ansible_role() -> Result<(), Failure> {
         .arg(build_reference_node(&build_env)?))
 }
 
-/// Runs the end-to-end tests that match `filter` and install the package. They share the lab's
-/// addresses, so they run one at a time.
-fn run_tests(filter: &str, manager: &str) -> Result<(), Failure> {
+/// Runs a command's end-to-end tests, which install the package and may upgrade from `release`. They
+/// share the lab's addresses, so they run one at a time.
+fn run_tests(command: &str, release: Option<(&str, &str)>) -> Result<(), Failure> {
     let build_env = lab_env()?;
-    let mut tests = ignored_tests(&build_env, "e2e")?;
-    prepare(&build_env, &mut tests)?;
-    run(tests
-        .env("MANAGER", manager)
-        .args([filter, "--skip", POWER_CUT_TESTS]))
-}
-
-fn test_package_upgrade() -> Result<(), Failure> {
-    let build_env = lab_env()?;
-    let mut tests = ignored_tests(&build_env, "e2e")?;
-    prepare(&build_env, &mut tests)?;
-    run(tests
-        .env("RELEASED_PACKAGE", released_package(&build_env)?)
-        .arg(UPGRADE_TESTS))
-}
-
-/// Builds the package and the Aegis servers, and passes their paths to `tests`.
-pub fn prepare(build_env: &BuildEnv, tests: &mut Command) -> Result<(), Failure> {
-    build_env.set_env(tests);
-    tests
-        .env("PACKAGE", package_to_test(build_env)?)
-        .env(real_aegis::ENV_VAR, real_aegis::ensure_servers(build_env)?);
-    Ok(())
+    let mut tests = selection::row(command)?.test_command(&build_env)?;
+    if let Some(release) = release {
+        tests.env("RELEASED_PACKAGE", released_package(&build_env, release)?);
+    }
+    let slow_tests = selection::row("suites shared-file-cuts")?.pattern;
+    run(tests.args(["--skip", slow_tests.trim_matches('*')]))
 }
 
 fn build_reference_node(build_env: &BuildEnv) -> Result<PathBuf, Failure> {

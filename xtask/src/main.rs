@@ -31,6 +31,7 @@ mod packages;
 mod pm2;
 mod promtool;
 mod python;
+mod selection;
 mod shell;
 
 use std::process::ExitCode;
@@ -49,6 +50,8 @@ Test:
   test     Check formatting and lints, and run the tests that need no root and no extra software
   test --real
            Also install and test real databases, balancers and process managers. Needs root
+  test --real-filterset
+           Print the nextest filterset of the ignored tests that --real runs
   test --release [PART ...]
            Also run the lab, live upgrades and every other slow test. Needs root, and takes hours
   simulate [--data | --quorum | --primary | --settings | --fence | --members] [--seeds N] [--from N] [--trace LINES] [--failures N]

@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use crate::shell::log;
+use crate::shell::optional;
 
 const VERSION: &str = "3.4.16";
 
@@ -20,13 +20,6 @@ pub fn program() -> Option<PathBuf> {
     if program.is_file() {
         return Some(program);
     }
-    match crate::databases::install("etcd", VERSION, &directory) {
-        Ok(()) => Some(program),
-        Err(failure) => {
-            log(format!(
-                "cannot install etcd {VERSION}, so its tests will fail: {failure}"
-            ));
-            None
-        }
-    }
+    let installed = crate::databases::install("etcd", VERSION, &directory);
+    optional(&format!("etcd {VERSION}"), installed).map(|()| program)
 }

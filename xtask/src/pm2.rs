@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::shell::{Failure, error_at, log, run};
+use crate::shell::{Failure, error_at, optional, run};
 
 const PACKAGE: &str = "pm2@7.0.4";
 
@@ -16,15 +16,7 @@ pub const ENV_VAR: &str = "TESTED_PM2";
 /// Returns the path to PM2, installing it if necessary. If that fails, prints the reason and
 /// returns `None`.
 pub fn program() -> Option<PathBuf> {
-    match npm_install(&[PACKAGE]) {
-        Ok(modules) => Some(modules.join(".bin/pm2")),
-        Err(failure) => {
-            log(format!(
-                "cannot install PM2, so its tests will fail: {failure}"
-            ));
-            None
-        }
-    }
+    optional("PM2", npm_install(&[PACKAGE])).map(|modules| modules.join(".bin/pm2"))
 }
 
 /// Installs `NAME@VERSION` packages into the cache if necessary, and returns their `node_modules`.

@@ -10,7 +10,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::shell::{Failure, error_at, log, run, succeeds};
+use crate::shell::{Failure, error_at, optional, run, succeeds};
 
 const REQUIREMENTS_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/python.txt");
 /// Marker file, written last. A directory without it is an incomplete installation.
@@ -33,15 +33,7 @@ pub fn program() -> Option<PathBuf> {
     if directory.join(READY_MARKER).is_file() {
         return Some(program);
     }
-    match install(&directory) {
-        Ok(()) => Some(program),
-        Err(failure) => {
-            log(format!(
-                "cannot install the Python packages, so their tests will fail: {failure}"
-            ));
-            None
-        }
-    }
+    optional("the Python packages", install(&directory)).map(|()| program)
 }
 
 fn install(directory: &Path) -> Result<(), Failure> {

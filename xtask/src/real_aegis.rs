@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::executables::{Build, build_test};
+use crate::selection;
 use crate::setup::{self, BuildEnv};
 use crate::shell::{Failure, cargo, error_at, log, run, succeeds};
 use aegis_updates_rocksdb_build::cache_home;
@@ -19,7 +19,6 @@ pub const NEW: &str = "0.3.0";
 pub const ENV_VAR: &str = "TESTED_AEGIS";
 
 const USAGE: &str = "usage: cargo xtask real-aegis [--keep]";
-const SCENARIOS_TEST: &str = "real_aegis::under_load::good_and_bad_releases_fail_no_request";
 
 /// Required tools, as (program, version flag, Debian package). `aegis-server` needs `make` and
 /// `perl` because it builds OpenSSL from source.
@@ -47,11 +46,8 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         )));
     }
     let build_env = setup::test_env()?;
-    let servers = ensure_servers(&build_env)?;
-    run(Command::new(build_test(&build_env, "e2e", Build::Dev)?)
-        .env(ENV_VAR, servers)
-        .envs(keeps_files.then_some(("KEEP", "1")))
-        .args(["--ignored", "--exact", SCENARIOS_TEST, "--nocapture"]))
+    let mut tests = selection::row("real-aegis")?.test_command(&build_env)?;
+    run(tests.envs(keeps_files.then_some(("KEEP", "1"))))
 }
 
 /// Builds both versions if they are not cached, and returns the directory that holds them.

@@ -8,8 +8,7 @@ use std::process::Command;
 
 use aegis_updates_rocksdb_build::cache_home;
 
-use crate::executables::ignored_tests;
-use crate::real_aegis;
+use crate::selection::{self, Selection};
 use crate::setup::{self, BuildEnv};
 use crate::shell::{Failure, capture_stdout, error_at, run};
 
@@ -25,18 +24,14 @@ const VERSION_3: &str = "9b674a50";
 const VERSION_4: &str = "5f6b0fe0";
 const VERSION_5: &str = "72ad7d90";
 
-/// The live upgrade tests, as (commit, test binary, filter).
-pub const UPGRADES: [(&str, &str, &str); 10] = [
-    (VERSION_5, "e2e", "real_aegis::upgrade::"),
-    (VERSION_5, "e2e", "two_builds::"),
-    (VERSION_4, "e2e", "real_aegis::upgrade::"),
-    (VERSION_4, "e2e", "two_builds::"),
-    (VERSION_3, "e2e", "real_aegis::upgrade::"),
-    (VERSION_3, "e2e", "two_builds::"),
-    (VERSION_2, "e2e", "real_aegis::upgrade::"),
-    (VERSION_2, "e2e", "two_builds::"),
-    (VERSION_1, "e2e", "two_builds::"),
-    (FORMAT_1, "compat", "live_migration::"),
+/// Each released commit, with the top-level modules of the `upgrade` tests that start from it.
+pub const UPGRADES: [(&str, &[&str]); 6] = [
+    (VERSION_5, &["real_aegis", "two_builds"]),
+    (VERSION_4, &["real_aegis", "two_builds"]),
+    (VERSION_3, &["real_aegis", "two_builds"]),
+    (VERSION_2, &["real_aegis", "two_builds"]),
+    (VERSION_1, &["two_builds"]),
+    (FORMAT_1, &["live_migration"]),
 ];
 
 /// Records `tests/compat/fixtures/COMMIT.tar.zst` with the build of that commit.
@@ -52,8 +47,7 @@ pub fn fixture(arguments: &[String]) -> Result<(), Failure> {
     run(&mut test_command(
         &build_env,
         commit,
-        "compat",
-        "record::record_fixture",
+        selection::row("fixture")?,
     )?)
 }
 
@@ -63,12 +57,17 @@ pub fn upgrade(arguments: &[String]) -> Result<(), Failure> {
         return Err(Failure("usage: cargo xtask upgrade".to_owned()));
     }
     let build_env = setup::test_env()?;
-    let servers = real_aegis::ensure_servers(&build_env)?;
     let mut failed = Vec::new();
-    for (commit, binary, filter) in UPGRADES {
-        let mut command = test_command(&build_env, commit, binary, filter)?;
-        if let Err(failure) = run(command.env(real_aegis::ENV_VAR, &servers)) {
-            failed.push(format!("upgrade from {commit}: {failure}"));
+    for row in selection::rows("upgrade") {
+        let module = row.pattern.split("::").next().unwrap_or_default();
+        let builds = Vec::from_iter(UPGRADES.iter().filter(|(_, it)| it.contains(&module)));
+        if builds.is_empty() {
+            failed.push(format!("UPGRADES has no build for {module}"));
+        }
+        for (commit, _) in builds {
+            if let Err(failure) = run(&mut test_command(&build_env, commit, row)?) {
+                failed.push(format!("upgrade from {commit}: {failure}"));
+            }
         }
     }
     if failed.is_empty() {
@@ -77,20 +76,13 @@ pub fn upgrade(arguments: &[String]) -> Result<(), Failure> {
     Err(Failure(failed.join("\n")))
 }
 
-/// Builds `commit`, and returns the command that runs the ignored tests that match `filter` with
-/// the path to that build.
-fn test_command(
-    build_env: &BuildEnv,
-    commit: &str,
-    binary: &str,
-    filter: &str,
-) -> Result<Command, Failure> {
+/// Builds `commit`, and returns the command that runs the row's tests with that build.
+fn test_command(build_env: &BuildEnv, commit: &str, row: &Selection) -> Result<Command, Failure> {
     let (commit, program) = build(build_env, commit)?;
-    let mut command = ignored_tests(build_env, binary)?;
+    let mut command = row.test_command(build_env)?;
     command
         .env("RELEASED_COMMIT", commit)
-        .env("RELEASED_BUILD", program)
-        .arg(filter);
+        .env("RELEASED_BUILD", program);
     Ok(command)
 }
 

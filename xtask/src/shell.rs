@@ -3,8 +3,9 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fmt;
+use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 
 /// An error message for the developer who ran the command.
 #[derive(Debug)]
@@ -71,6 +72,34 @@ pub fn capture_stdout(command: &mut Command) -> Result<String, Failure> {
         )));
     }
     String::from_utf8(output.stdout).map_err(error_at(format_command(command)))
+}
+
+/// Runs a command, and passes each line of its stdout and stderr to `on_line`.
+pub fn stream_lines(
+    mut command: Command,
+    mut on_line: impl FnMut(&str),
+) -> Result<ExitStatus, Failure> {
+    let text = format_command(&command);
+    let (reader, writer) = std::io::pipe().map_err(error_at("a pipe"))?;
+    command.stdout(writer.try_clone().map_err(error_at("a pipe"))?);
+    let mut child = command.stderr(writer).spawn().map_err(error_at(&text))?;
+    // `command` holds the write ends of the pipe, which would keep it open.
+    drop(command);
+    for line in BufReader::new(reader).split(b'\n').map_while(Result::ok) {
+        on_line(&String::from_utf8_lossy(&line));
+    }
+    child.wait().map_err(error_at(&text))
+}
+
+/// Returns an installed program. If the installation failed, logs the reason, and lets the other
+/// tests run.
+pub fn optional<T>(name: &str, installed: Result<T, Failure>) -> Option<T> {
+    if let Err(failure) = &installed {
+        log(format!(
+            "cannot install {name}, so some tests will fail: {failure}"
+        ));
+    }
+    installed.ok()
 }
 
 /// Returns true if a command starts and exits successfully. Its output is discarded.

@@ -8,6 +8,7 @@
 
 use std::process::Command;
 
+use crate::selection;
 use crate::shell::{Failure, cargo, run};
 
 /// The simulation's package. It does not depend on RocksDB, so it needs no setup.
@@ -42,19 +43,16 @@ const FLAGS: [(&str, &str); 4] = [
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     let is_kind = |it: &String| KINDS.contains(&it.as_str());
     let (kinds, others): (Vec<_>, Vec<_>) = arguments.iter().cloned().partition(is_kind);
-    let test = match kinds.as_slice() {
-        [] => "seeds",
-        [kind] if kind == "--data" => "recovery_with_data",
-        [kind] if kind == "--primary" => "recovery_with_primary",
-        [kind] if kind == "--settings" => "recovery_with_settings",
-        [kind] if kind == "--fence" => "recovery_with_fence",
-        [kind] if kind == "--members" => "recovery_with_members",
-        [_] => "recovery_with_quorum",
+    let suite = match kinds.as_slice() {
+        [] => "simulation".to_owned(),
+        [kind] if kind == "--members" => "member-simulation".to_owned(),
+        [kind] => format!("{}-simulation", kind.trim_start_matches('-')),
         _ => return Err(Failure(format!("use only one of {}", KINDS.join(", ")))),
     };
     let vars = parse_flags(&others)?;
     run(optimized_tests(cargo())
-        .args(["--exact", test, "--nocapture"])
+        .args(selection::row(&format!("suites {suite}"))?.filter())
+        .arg("--nocapture")
         .envs(vars))
 }
 

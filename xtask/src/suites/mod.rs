@@ -5,21 +5,18 @@
 //! Prints a table of runs, invariant violations, injected faults and coverage. The table is
 //! informational: each suite's exit status decides whether it passed.
 
-mod list;
 mod table;
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader};
 use std::process::Command;
 use std::time::Instant;
 
-use list::{BuildKind, SUITES, Suite};
 use table::Row;
 
 use crate::executables::{Build, build_replay, build_test, build_without_raft_assertions};
+use crate::selection::{BuildKind, Selection, suites};
 use crate::setup::{self, BuildEnv};
-use crate::shell::{Failure, error_at, log};
-use crate::{databases, lab, real_aegis};
+use crate::shell::{Failure, log, stream_lines};
 
 /// Each flag, with the environment variable that passes it to the tests.
 const FLAGS: [(&str, &str); 5] = [
@@ -38,14 +35,14 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     } = parse_options(arguments)?;
     let build_env = setup::test_env()?;
     let (mut rows, mut failed) = (Vec::new(), Vec::new());
-    for suite in SUITES {
-        if !selected.is_empty() && !selected.contains(&suite.name) {
+    for (name, suite) in suites() {
+        if !selected.is_empty() && !selected.contains(&name) {
             continue;
         }
-        log(format!("running suite {}", suite.name));
-        let row = run_suite(&build_env, suite, &variables, build)?;
+        log(format!("running suite {name}"));
+        let row = run_suite(&build_env, name, suite, &variables, build)?;
         if row.failed {
-            failed.push(suite.name);
+            failed.push(name);
         }
         rows.push(row);
         print!("{}", table::render(&rows));
@@ -54,17 +51,6 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure(format!("failed suites: {}", failed.join(", "))))
-}
-
-/// Returns true if one of the named suites runs the test.
-pub fn runs_test(names: &[&str], binary: &str, test: &str) -> bool {
-    let mut suites = SUITES.iter().filter(|suite| names.contains(&suite.name));
-    suites.any(|suite| suite.executable == binary && selects(suite.test, test))
-}
-
-/// Returns true if `name` is the test's name, or ends with `::` and is a module that contains it.
-pub fn selects(name: &str, test: &str) -> bool {
-    name == test || (name.ends_with("::") && test.starts_with(name))
 }
 
 type Variables = BTreeMap<&'static str, String>;
@@ -86,10 +72,10 @@ fn parse_options(arguments: &[String]) -> Result<Options, Failure> {
             variables.insert(variable, number.clone());
         } else if argument == "--release" {
             build = Build::Optimized;
-        } else if let Some(suite) = SUITES.iter().find(|suite| suite.name == argument) {
-            selected.push(suite.name);
+        } else if let Some((name, _)) = suites().find(|(name, _)| name == argument) {
+            selected.push(name);
         } else {
-            let names: Vec<_> = SUITES.iter().map(|suite| suite.name).collect();
+            let names: Vec<_> = suites().map(|(name, _)| name).collect();
             let names = names.join(", ");
             return Err(Failure(format!(
                 "unknown suite or flag {argument:?}; available suites: {names}"
@@ -106,7 +92,8 @@ fn parse_options(arguments: &[String]) -> Result<Options, Failure> {
 /// Builds and runs one suite, echoing its output, and returns its table row.
 fn run_suite(
     build_env: &BuildEnv,
-    suite: &Suite,
+    name: &str,
+    suite: &Selection,
     variables: &Variables,
     build: Build,
 ) -> Result<Row, Failure> {
@@ -114,53 +101,31 @@ fn run_suite(
         BuildKind::Workspace
         | BuildKind::WithAegis
         | BuildKind::WithLab
-        | BuildKind::WithDatabases => build_test(build_env, suite.executable, build)?,
+        | BuildKind::WithDatabases => build_test(build_env, suite.binary, build)?,
         BuildKind::Replay => build_replay(build_env)?,
-        BuildKind::WithoutRaftAssertions => {
-            build_without_raft_assertions(build_env, suite.executable)?
-        }
+        BuildKind::WithoutRaftAssertions => build_without_raft_assertions(build_env, suite.binary)?,
     };
-    // Merge stdout and stderr, because a suite may print its summary to either.
-    let (reader, writer) = std::io::pipe().map_err(error_at("a pipe"))?;
     let mut command = Command::new(&path);
     build_env.set_env(&mut command);
-    if suite.build_kind == BuildKind::WithAegis {
-        command.env(real_aegis::ENV_VAR, real_aegis::ensure_servers(build_env)?);
-    }
-    if suite.build_kind == BuildKind::WithLab {
-        lab::prepare(&lab::lab_env()?, &mut command)?;
-    }
-    if suite.build_kind == BuildKind::WithDatabases {
-        command.env(databases::ENV_VAR, databases::ensure_installed()?);
-    }
-    if !suite.test.ends_with("::") {
-        command.arg("--exact");
-    }
+    suite.prepare(build_env, &mut command)?;
     command
-        .args([suite.test, "--include-ignored", "--nocapture"])
+        .args(["--include-ignored", "--nocapture"])
         .current_dir(build_env.workspace())
-        .envs(suite.variables.iter().copied())
-        .envs(variables)
-        .stdout(writer.try_clone().map_err(error_at("a pipe"))?)
-        .stderr(writer);
+        .envs(variables);
     #[expect(clippy::disallowed_methods, reason = "the duration is only printed")]
     let started = Instant::now();
-    let mut child = command.spawn().map_err(error_at(path.display()))?;
-    let mut row = Row::new(suite.name);
+    let mut row = Row::new(name);
     let mut ran = false;
-    // `command` holds the write ends of the pipe. Drop it, so that reading ends when the child
-    // exits.
-    drop(command);
-    for text in BufReader::new(reader).lines().map_while(Result::ok) {
+    // A suite may print its summary to stdout or stderr.
+    let status = stream_lines(command, |text| {
         println!("{text}");
         ran |= text.starts_with("running ") && text != "running 0 tests";
-        row.parse_line(&text);
-    }
-    let status = child.wait().map_err(error_at(path.display()))?;
+        row.parse_line(text);
+    })?;
     if !ran {
         return Err(Failure(format!(
             "{} has no test {}",
-            suite.executable, suite.test
+            suite.binary, suite.pattern
         )));
     }
     row.seconds = started.elapsed().as_secs();

@@ -1,8 +1,6 @@
 //! `cargo xtask test [--real | --release [PART …]]`: checks formatting and lints, and runs the tests
-//! of a level. Each level includes the previous one. `.config/nextest.toml` selects the tests.
+//! of a level. Each level includes the previous one. `crate::selection` selects the tests.
 
-mod ignored;
-mod parts;
 mod release;
 mod release_build;
 mod scripts;
@@ -14,7 +12,7 @@ use aegis_updates_rocksdb_build::cache_home;
 
 use crate::setup::BuildEnv;
 use crate::shell::{Failure, log, run};
-use crate::{old_etcd, packages, promtool, real_aegis, setup};
+use crate::{old_etcd, packages, promtool, real_aegis, selection, setup};
 
 /// The packages whose unit tests need no RocksDB.
 const EARLY_PACKAGES: [&str; 4] = [
@@ -29,6 +27,10 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     match words.as_slice() {
         [] => run_first_level(),
         ["--real"] => run_real_level(),
+        ["--real-filterset"] => {
+            println!("{}", selection::real_filterset());
+            Ok(())
+        }
         ["--release", parts @ ..] => release::execute(parts),
         _ => Err(Failure(
             "usage: cargo xtask test [--real | --release [PART ...]]".to_owned(),
@@ -63,7 +65,6 @@ fn run_real_level() -> Result<(), Failure> {
     prepare_real_level()?;
     run_first_level()?;
     let build_env = real_env()?;
-    ignored::check(&build_env)?;
     // Each of these mostly uses one core.
     thread::scope(|scope| {
         let scripts = scope.spawn(|| scripts::check(build_env.workspace()));
@@ -72,7 +73,8 @@ fn run_real_level() -> Result<(), Failure> {
     })?;
     run(build_env
         .test_cargo()
-        .args(["nextest", "run", "--profile=real", "--run-ignored=only"]))
+        .args(["nextest", "run", "--profile=real", "--run-ignored=only"])
+        .args(["--filterset", &selection::real_filterset()]))
 }
 
 /// Lists what `--real` needs, and installs the missing Debian packages.

@@ -1,14 +1,13 @@
 //! `cargo xtask test --release [PART …]`: runs every correctness test, including the ignored ones.
 
-use std::io::{BufRead, BufReader};
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 use std::time::Instant;
 
-use super::parts::{Lane, PARTS, Part};
-use crate::shell::{Failure, cargo, error_at, format_command, log};
+use crate::selection::parts::{Lane, PARTS, Part};
+use crate::shell::{Failure, cargo, log, stream_lines};
 use crate::{databases, executables, lab, packages, released};
 
 struct Outcome {
@@ -79,7 +78,10 @@ fn build_for_lanes(parts: &[&Part]) -> Result<Option<PathBuf>, Failure> {
         }
     }
     if parts.iter().any(|part| part.name == "package-upgrade") {
-        lab::released_package(&build_env)?;
+        lab::released_package(&build_env, lab::UPGRADED_RELEASE)?;
+    }
+    if parts.iter().any(|part| part.name == "setups") {
+        lab::released_package(&build_env, lab::RELEASE_WITHOUT_EXPORT)?;
     }
     has_lane(Lane::Lab)
         .then(|| lab::package_to_test(&build_env))
@@ -94,7 +96,7 @@ fn run_lane(parts: &[&Part], lane: Lane, package: Option<&Path>) -> Vec<Outcome>
 fn run_part(part: &Part, package: Option<&Path>) -> Outcome {
     let name = part.name;
     let (mut report, mut has_failed) = (Vec::new(), false);
-    for arguments in part.commands {
+    for arguments in part.commands() {
         log(format!("part {name}: cargo {arguments}"));
         report.push(format!("{name}: cargo {arguments}"));
         let mut command = cargo();
@@ -122,26 +124,14 @@ fn run_part(part: &Part, package: Option<&Path>) -> Outcome {
 }
 
 /// Runs a command, echoes its output and adds its test counts to `report`.
-fn run_and_count(
-    name: &str,
-    mut command: Command,
-    report: &mut Vec<String>,
-) -> Result<(), Failure> {
-    let text = format_command(&command);
-    let (reader, writer) = std::io::pipe().map_err(error_at("a pipe"))?;
-    command.stdout(writer.try_clone().map_err(error_at("a pipe"))?);
-    let mut child = command.stderr(writer).spawn().map_err(error_at(&text))?;
-    // `command` holds the write ends of the pipe, which would keep it open.
-    drop(command);
-    for line in BufReader::new(reader).split(b'\n').map_while(Result::ok) {
-        let line = String::from_utf8_lossy(&line);
+fn run_and_count(name: &str, command: Command, report: &mut Vec<String>) -> Result<(), Failure> {
+    let status = stream_lines(command, |line| {
         println!("{name} | {line}");
         let line = line.trim_start();
         if line.starts_with("test result: ") || line.starts_with("Summary [") {
             report.push(format!("  {line}"));
         }
-    }
-    let status = child.wait().map_err(error_at(&text))?;
+    })?;
     if !status.success() {
         return Err(Failure(status.to_string()));
     }

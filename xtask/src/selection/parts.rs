@@ -3,8 +3,8 @@
 pub struct Part {
     pub name: &'static str,
     pub lane: Lane,
-    /// The arguments of each cargo command.
-    pub commands: &'static [&'static str],
+    /// The arguments of each cargo command. `xtask suites` gets the part's suites from the table.
+    commands: &'static [&'static str],
 }
 
 /// The parts of a lane run in order. `Alone` runs first, and then the other lanes run at once,
@@ -47,22 +47,14 @@ pub const PARTS: &[Part] = &[
             LONG_SEARCHES,
         ],
     ),
-    part(
-        "schema",
-        Alone,
-        &["xtask suites schema-admin schema-viewer"],
-    ),
-    part("replay", Alone, &["xtask suites replay replay-determinism"]),
+    part("schema", Alone, &["xtask suites"]),
+    part("replay", Alone, &["xtask suites"]),
     part("seeded-bugs", Alone, &["xtask seeded-bugs"]),
-    part("restores", Alone, &["xtask suites cluster-restores"]),
-    part("chaos", Alone, &["xtask suites --rounds 200 cluster-chaos"]),
+    part("restores", Alone, &["xtask suites"]),
+    part("chaos", Alone, &["xtask suites --rounds 200"]),
     part("setups", Lab, &["xtask lab setups"]),
-    part(
-        "habits",
-        Lab,
-        &["xtask suites habit-rounds shared-file-cuts"],
-    ),
-    part("hosts", Lab, &["xtask suites host-rounds"]),
+    part("habits", Lab, &["xtask suites"]),
+    part("hosts", Lab, &["xtask suites"]),
     part("package-upgrade", Lab, &["xtask lab upgrade"]),
     part(
         "systemd",
@@ -84,34 +76,14 @@ pub const PARTS: &[Part] = &[
     ),
     part("ansible", Lab, &["xtask lab ansible"]),
     part("upgrade", Databases, &["xtask upgrade"]),
-    part(
-        "aegis",
-        Databases,
-        &[
-            "xtask real-aegis",
-            "xtask suites good-rolls-under-load",
-            "xtask suites aegis-roll aegis-interrupted aegis-quorum-loss aegis-statements",
-        ],
-    ),
-    part("profiles", Databases, &["xtask suites profiles"]),
-    part(
-        "rounds",
-        Alone,
-        &["xtask suites --rounds 10 data-rounds good-rolls quorum-rounds"],
-    ),
+    part("aegis", Databases, &["xtask real-aegis", "xtask suites"]),
+    part("profiles", Databases, &["xtask suites"]),
+    part("rounds", Alone, &["xtask suites --rounds 10"]),
     part("crash-matrix", Faults, &["xtask crash-matrix"]),
-    part(
-        "fail-points",
-        Faults,
-        &["xtask suites points-rolls points-forming points-behind points-deposed"],
-    ),
-    part("disks", Faults, &["xtask suites power-cuts member-disk"]),
-    part(
-        "endurance",
-        Faults,
-        &["xtask suites week window-hours endurance"],
-    ),
-    part("daemon-rounds", Rounds, &["xtask suites --rounds 198 e2e"]),
+    part("fail-points", Faults, &["xtask suites"]),
+    part("disks", Faults, &["xtask suites"]),
+    part("endurance", Faults, &["xtask suites"]),
+    part("daemon-rounds", Rounds, &["xtask suites --rounds 198"]),
 ];
 
 const fn part(name: &'static str, lane: Lane, commands: &'static [&'static str]) -> Part {
@@ -119,5 +91,18 @@ const fn part(name: &'static str, lane: Lane, commands: &'static [&'static str])
         name,
         lane,
         commands,
+    }
+}
+
+impl Part {
+    /// Returns the complete arguments of each cargo command.
+    pub fn commands(&self) -> Vec<String> {
+        let suites = super::suites().filter(|(_, row)| row.part() == Some(self.name));
+        let names = Vec::from_iter(suites.map(|(name, _)| name)).join(" ");
+        let complete = |&command: &&str| match command.starts_with("xtask suites") {
+            true => format!("{command} {names}"),
+            false => command.to_owned(),
+        };
+        self.commands.iter().map(complete).collect()
     }
 }
