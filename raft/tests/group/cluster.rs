@@ -15,7 +15,7 @@ use aegis_updates_raft::view::Role;
 
 use crate::support;
 use crate::support::{
-    LONG_TIMEOUT, TestCluster, assert_converged, assert_returns_by, eventually, node, put,
+    LONG_TIMEOUT, TestCluster, add_learner, assert_converged, assert_returns_by, eventually, put,
     wait_until_leader,
 };
 
@@ -227,11 +227,7 @@ async fn lagging_learner_installs_a_snapshot_and_survives_a_restart() {
 
     // A new learner can now catch up only by installing a snapshot.
     let learner = cluster.start(2).await;
-    hosts[0]
-        .member
-        .add_learner(2, node(2, &learner.address), LONG_TIMEOUT)
-        .await
-        .unwrap();
+    add_learner(&hosts[0], &learner).await;
     assert_converged(&[&hosts[0], &learner]).await;
     let first_applied = learner
         .app

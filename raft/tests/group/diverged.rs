@@ -1,59 +1,29 @@
 //! Tests members 2 and 3 forming a quorum from old copies while member 1 cannot object.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use aegis_updates_raft::fatal::Fatal;
-use aegis_updates_raft::network::{FaultAction, Faults, MessageKind};
+use aegis_updates_raft::network::MessageKind;
 use aegis_updates_raft::store::{Presence, Store};
 use aegis_updates_raft::view::Participation;
 
+use crate::network::FaultInjector;
 use crate::restored::{
     copy_of, put_via_leader, restore_and_start, shut_down, wait_for_participation,
 };
-use crate::support::{
-    Host, LONG_TIMEOUT, TestCluster, assert_converged, eventually, identity, node, put,
-};
-
-type Rule = fn(u64, u64, MessageKind) -> bool;
-
-/// Passes the messages whose sender, receiver and kind match the current rule.
-struct Filter(Mutex<Rule>);
-
-impl Filter {
-    fn allow(&self, rule: Rule) {
-        *self.0.lock().unwrap() = rule;
-    }
-}
-
-impl Faults for Filter {
-    fn before(&self, from: u64, to: u64, kind: MessageKind) -> FaultAction {
-        let rule = *self.0.lock().unwrap();
-        if rule(from, to, kind) {
-            FaultAction::Pass
-        } else {
-            FaultAction::Refuse
-        }
-    }
-}
+use crate::support::{Host, LONG_TIMEOUT, TestCluster, add_learner, eventually, identity, put};
 
 /// Returns three voters and a learner that only member 1 knows. Members 2 and 3 are cut off from
 /// the others, and have replaced an acknowledged write with their own.
-async fn fork(cluster: &mut TestCluster) -> ([Host; 4], Arc<Filter>) {
-    let allow_all: Rule = |_, _, _| true;
-    let filter = Arc::new(Filter(Mutex::new(allow_all)));
-    cluster.faults = Some(filter.clone());
-    let [first, second, third] = <[Host; 3]>::try_from(cluster.form(3).await).ok().unwrap();
-    assert_converged(&[&first, &second, &third]).await;
+async fn fork(cluster: &mut TestCluster) -> ([Host; 4], Arc<FaultInjector>) {
+    let filter = FaultInjector::install(cluster);
+    let [first, second, third] = cluster.form_converged().await;
     // Without this, one copy could hold a newer report of the other member than that member's copy.
     filter.allow(|_, _, kind| kind != MessageKind::Report);
     let backups = [2, 3].map(|id| copy_of(&cluster.store_dir(id)));
-    filter.allow(allow_all);
+    filter.set(None);
     let learner = cluster.start(4).await;
-    first
-        .member
-        .add_learner(4, node(4, &learner.address), LONG_TIMEOUT)
-        .await
-        .unwrap();
+    add_learner(&first, &learner).await;
     put_via_leader(&[&first], "admin", "revoked").await;
     filter.allow(|from, to, _| matches!((from, to), (2, 3) | (3, 2)));
     shut_down(&[&second, &third]).await;
@@ -118,21 +88,15 @@ async fn divergence_survives_a_restart_and_ends_with_recovery() {
 #[tokio::test(flavor = "multi_thread")]
 async fn replaced_members_stop_once_they_reach_a_current_member() {
     let mut cluster = TestCluster::new();
-    let allow_all: Rule = |_, _, _| true;
-    let filter = Arc::new(Filter(Mutex::new(allow_all)));
-    cluster.faults = Some(filter.clone());
-    let [first, second, third] = <[Host; 3]>::try_from(cluster.form(3).await).ok().unwrap();
-    assert_converged(&[&first, &second, &third]).await;
+    let filter = FaultInjector::install(&mut cluster);
+    let [first, second, third] = cluster.form_converged().await;
     filter.allow(|_, _, kind| kind != MessageKind::Report);
     let backups = [2, 3].map(|id| copy_of(&cluster.store_dir(id)));
-    filter.allow(allow_all);
+    filter.set(None);
     let (fourth, fifth) = (cluster.start(4).await, cluster.start(5).await);
     for (old, new) in [(2, &fourth), (3, &fifth)] {
         let (leader, id) = (&first.member, new.member.id());
-        leader
-            .add_learner(id, node(id, &new.address), LONG_TIMEOUT)
-            .await
-            .unwrap();
+        add_learner(&first, new).await;
         leader.promote(id, LONG_TIMEOUT).await.unwrap();
         leader.remove(old, LONG_TIMEOUT).await.unwrap();
     }

@@ -2,30 +2,20 @@
 //! the adaptive election timeout, and the vote request flag that lets a leadership transfer
 //! override the leader lease. The tests run a three-member, in-process cluster that member 1 leads.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_raft::member::TransferError;
 use aegis_updates_raft::network::{FaultAction, MessageKind};
-use http::{Request, StatusCode};
-use hyper::body::Bytes;
+use http::StatusCode;
 use serde::{Deserialize, Serialize};
 
-use crate::network::{FaultInjector, cluster_with_faults};
+use crate::network::{FaultInjector, cluster_with_faults, send_vote};
 use crate::support::{
     Host, LONG_TIMEOUT, TIMING, TestCluster, assert_converged, eventually, put, wait_until_leader,
 };
 
 /// The upper limit of the adaptive election timeout.
 const ADAPTIVE_TIMEOUT_MAX: Duration = Duration::from_secs(3);
-
-fn isolate_member_3(from: u64, to: u64, _: MessageKind) -> FaultAction {
-    if from == 3 || to == 3 {
-        FaultAction::Drop
-    } else {
-        FaultAction::Pass
-    }
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn election_timeout_grows_after_a_heartbeat_gap() {
@@ -36,7 +26,7 @@ async fn election_timeout_grows_after_a_heartbeat_gap() {
 
     // The timeout is three times the longest recent gap, so this gap raises it to its limit.
     let gap = ADAPTIVE_TIMEOUT_MAX / 3;
-    faults.set(Some(isolate_member_3));
+    faults.drop_if(|from, to, _| from == 3 || to == 3);
     eventually("member 3 misses heartbeats", || contact_age() > gap).await;
     faults.set(None);
     eventually("member 3 receives a heartbeat", || contact_age() < gap).await;
@@ -45,7 +35,7 @@ async fn election_timeout_grows_after_a_heartbeat_gap() {
 
     // Isolate member 3 again. It must now wait for the raised timeout before it campaigns.
     let pre_votes = faults.sent(3, MessageKind::PreVote);
-    faults.set(Some(isolate_member_3));
+    faults.drop_if(|from, to, _| from == 3 || to == 3);
     eventually("member 3 starts a pre-vote", || {
         faults.sent(3, MessageKind::PreVote) > pre_votes
     })
@@ -93,14 +83,10 @@ async fn member_does_not_campaign_before_its_store_is_checked() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn membership_change_waits_for_the_new_leaders_first_commit() {
-    let faults = Arc::new(FaultInjector::default());
     let mut cluster = TestCluster::with_long_leases();
-    cluster.faults = Some(faults.clone());
+    let faults = FaultInjector::install(&mut cluster);
     let hosts = cluster.form(3).await;
-    faults.set(Some(|from, _, kind| match (from, kind) {
-        (2, MessageKind::Append) => FaultAction::Refuse,
-        _ => FaultAction::Pass,
-    }));
+    faults.allow(|from, _, kind| (from, kind) != (2, MessageKind::Append));
     hosts[0]
         .member
         .transfer_leader(2, LONG_TIMEOUT)
@@ -173,16 +159,7 @@ async fn request_vote(candidate: &Host, voter: u64, term: u64, leadership_transf
         }),
         leadership_transfer,
     });
-    let request = Request::post("/raft/v1/vote")
-        // Every Raft request needs this header, with which the receiver checks whether its store
-        // was restored from an old copy. The value 0 always passes.
-        .header("x-heard", 0)
-        .body(Bytes::from(body.unwrap()));
-    let client = candidate.member.peer_client();
-    let response = client
-        .request(voter, request.unwrap(), LONG_TIMEOUT)
-        .await
-        .unwrap();
+    let response = send_vote(candidate, voter, body.unwrap()).await;
     assert_eq!(response.status(), StatusCode::OK);
     let response: VoteResponse = rmp_serde::from_slice(response.body()).unwrap();
     response.granted

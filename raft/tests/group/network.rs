@@ -69,6 +69,16 @@ fn get(path: &str) -> Request<Bytes> {
     Request::get(path).body(Bytes::new()).unwrap()
 }
 
+/// Posts `body` to the vote route of `voter`.
+pub async fn send_vote(sender: &Host, voter: u64, body: Vec<u8>) -> http::Response<Bytes> {
+    // Every Raft request needs this header, with which the receiver checks whether its store
+    // was restored from an old copy. The value 0 always passes.
+    let request = Request::post("/raft/v1/vote").header("x-heard", 0);
+    let request = request.body(Bytes::from(body)).unwrap();
+    let client = sender.member.peer_client();
+    client.request(voter, request, LONG_TIMEOUT).await.unwrap()
+}
+
 pub async fn get_from_member_1(
     client: &PeerClient,
     path: &str,
@@ -217,30 +227,10 @@ async fn vote_request_for_another_member_is_rejected() {
         leadership_transfer: true,
     })
     .unwrap();
-    // Every Raft request needs the `x-heard` header, with which the receiver checks whether its
-    // store was restored from an old copy. The value 0 always passes.
-    let request = Request::post("/raft/v1/vote")
-        .header("x-heard", 0)
-        .body(Bytes::from(forged))
-        .unwrap();
-    let response = hosts[1]
-        .member
-        .peer_client()
-        .request(1, request, LONG_TIMEOUT)
-        .await
-        .unwrap();
+    let response = send_vote(&hosts[1], 1, forged).await;
     assert_eq!(response.status(), StatusCode::FORBIDDEN);
     // A body that cannot be decoded is rejected too.
-    let malformed = Request::post("/raft/v1/vote")
-        .header("x-heard", 0)
-        .body(Bytes::from_static(b"?"))
-        .unwrap();
-    let response = hosts[1]
-        .member
-        .peer_client()
-        .request(1, malformed, LONG_TIMEOUT)
-        .await
-        .unwrap();
+    let response = send_vote(&hosts[1], 1, b"?".to_vec()).await;
     assert_eq!(response.status(), StatusCode::BAD_REQUEST);
     assert_eq!(hosts[0].member.view().term, term);
 }
@@ -278,16 +268,42 @@ async fn anonymous_host_can_only_call_join() {
 /// message.
 #[derive(Default)]
 pub struct FaultInjector {
-    rule: Mutex<Option<Rule>>,
+    rule: Mutex<Option<BoxedRule>>,
     sent: Mutex<Vec<(u64, MessageKind)>>,
 }
 
 /// Decides what happens to a message, given its sender, its receiver and its kind.
 type Rule = fn(u64, u64, MessageKind) -> FaultAction;
+type BoxedRule = Box<dyn Fn(u64, u64, MessageKind) -> FaultAction + Send>;
 
 impl FaultInjector {
+    /// Applies a new injector to the members that the cluster starts from now on.
+    pub fn install(cluster: &mut TestCluster) -> Arc<Self> {
+        let faults = Arc::new(Self::default());
+        cluster.faults = Some(faults.clone());
+        faults
+    }
+
+    /// Refuses every message for which `is_allowed` returns false.
+    pub fn allow(&self, is_allowed: fn(u64, u64, MessageKind) -> bool) {
+        let rule = move |from, to, kind| match is_allowed(from, to, kind) {
+            true => FaultAction::Pass,
+            false => FaultAction::Refuse,
+        };
+        *self.rule.lock().unwrap() = Some(Box::new(rule));
+    }
+
+    /// Silently drops every message for which `is_dropped` returns true.
+    pub fn drop_if(&self, is_dropped: fn(u64, u64, MessageKind) -> bool) {
+        let rule = move |from, to, kind| match is_dropped(from, to, kind) {
+            true => FaultAction::Drop,
+            false => FaultAction::Pass,
+        };
+        *self.rule.lock().unwrap() = Some(Box::new(rule));
+    }
+
     pub fn set(&self, rule: Option<Rule>) {
-        *self.rule.lock().unwrap() = rule;
+        *self.rule.lock().unwrap() = rule.map(|rule| Box::new(rule) as BoxedRule);
     }
 
     /// Returns how many messages of this kind `from` has sent.
@@ -306,6 +322,7 @@ impl Faults for FaultInjector {
         self.rule
             .lock()
             .unwrap()
+            .as_ref()
             .map_or(FaultAction::Pass, |rule| rule(from, to, kind))
     }
 }
@@ -313,8 +330,7 @@ impl Faults for FaultInjector {
 /// Starts a three-member cluster whose messages pass through a `FaultInjector`.
 pub async fn cluster_with_faults() -> (TestCluster, Arc<FaultInjector>, Vec<Host>) {
     let mut cluster = TestCluster::new();
-    let faults = Arc::new(FaultInjector::default());
-    cluster.faults = Some(faults.clone());
+    let faults = FaultInjector::install(&mut cluster);
     let hosts = cluster.form(3).await;
     put(&hosts[0], "a", "1").await.unwrap();
     // A member that is isolated before it learns that it is a voter would never campaign.
@@ -338,13 +354,7 @@ async fn wait_for_successor(hosts: &[Host]) -> &Host {
 #[tokio::test(flavor = "multi_thread")]
 async fn isolated_leader_is_replaced_and_rejoins_as_follower() {
     let (_cluster, faults, hosts) = cluster_with_faults().await;
-    faults.set(Some(|from, to, _| {
-        if from == 1 || to == 1 {
-            FaultAction::Drop
-        } else {
-            FaultAction::Pass
-        }
-    }));
+    faults.drop_if(|from, to, _| from == 1 || to == 1);
     let leader = wait_for_successor(&hosts).await;
     put(leader, "a", "2").await.unwrap();
     let result = put(&hosts[0], "a", "lost").await;
@@ -366,13 +376,7 @@ async fn isolated_leader_is_replaced_and_rejoins_as_follower() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_can_send_but_not_receive_is_replaced() {
     let (_cluster, faults, hosts) = cluster_with_faults().await;
-    faults.set(Some(|_, to, _| {
-        if to == 1 {
-            FaultAction::Drop
-        } else {
-            FaultAction::Pass
-        }
-    }));
+    faults.drop_if(|_, to, _| to == 1);
     let leader = wait_for_successor(&hosts).await;
     put(leader, "a", "2").await.unwrap();
     faults.set(None);
@@ -383,10 +387,7 @@ async fn leader_that_can_send_but_not_receive_is_replaced() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_cannot_receive_pauses_replication() {
     let (_cluster, faults, hosts) = cluster_with_faults().await;
-    faults.set(Some(|_, to, _| match to {
-        1 => FaultAction::Drop,
-        _ => FaultAction::Pass,
-    }));
+    faults.drop_if(|_, to, _| to == 1);
     let write = hosts[0]
         .member
         .propose(support::payload("a", "2"), Duration::from_millis(100));
@@ -401,13 +402,7 @@ async fn leader_that_cannot_receive_pauses_replication() {
 async fn isolated_follower_does_not_depose_the_leader() {
     let (_cluster, faults, hosts) = cluster_with_faults().await;
     let term = hosts[0].member.view().term;
-    faults.set(Some(|from, to, _| {
-        if from == 3 || to == 3 {
-            FaultAction::Drop
-        } else {
-            FaultAction::Pass
-        }
-    }));
+    faults.drop_if(|from, to, _| from == 3 || to == 3);
     eventually("member 3 sends repeated pre-votes", || {
         faults.sent(3, MessageKind::PreVote) > 6
     })
@@ -427,13 +422,7 @@ async fn isolated_follower_does_not_depose_the_leader() {
 #[tokio::test(flavor = "multi_thread")]
 async fn dropped_request_times_out() {
     let (_cluster, faults, hosts) = cluster_with_faults().await;
-    faults.set(Some(|_, _, kind| {
-        if kind == MessageKind::Application {
-            FaultAction::Drop
-        } else {
-            FaultAction::Pass
-        }
-    }));
+    faults.drop_if(|_, _, kind| kind == MessageKind::Application);
     let limit = Duration::from_millis(300);
     let client = hosts[1].member.peer_client();
     let result = assert_returns_by(limit, client.request(1, get("/health"), limit)).await;

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
-use crate::network::{cluster_with_faults, get_from_member_1};
+use crate::network::{FaultInjector, cluster_with_faults, get_from_member_1};
 use crate::support::{
     Host, LONG_TIMEOUT, TestCluster, assert_converged, eventually, identity, put, wait_until_leader,
 };
@@ -92,8 +92,7 @@ pub async fn shut_down(hosts: &[&Host]) {
 /// runs while it is copied.
 async fn assert_restored_copy_is_outdated(copy_while_running: bool) {
     let mut cluster = TestCluster::new();
-    let [first, second, mut third] = <[Host; 3]>::try_from(cluster.form(3).await).ok().unwrap();
-    assert_converged(&[&first, &second, &third]).await;
+    let [first, second, mut third] = cluster.form_converged().await;
     if !copy_while_running {
         third.member.shutdown().await;
     }
@@ -139,8 +138,7 @@ async fn a_copy_of_a_running_member_is_not_trusted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_restored_members_do_not_elect_each_other() {
     let mut cluster = TestCluster::new();
-    let [first, second, third] = <[Host; 3]>::try_from(cluster.form(3).await).ok().unwrap();
-    assert_converged(&[&first, &second, &third]).await;
+    let [first, second, third] = cluster.form_converged().await;
     let backup = [2, 3].map(|id| copy_of(&cluster.store_dir(id)));
     put_via_leader(&[&first], "admin", "revoked").await;
     shut_down(&[&second, &third]).await;
@@ -187,8 +185,7 @@ async fn late_report_does_not_hide_a_restored_member() {
     let late_report = Arc::new(LateReport::default());
     let mut cluster = TestCluster::with_long_leases();
     cluster.faults = Some(late_report.clone());
-    let [first, mut second, third] = <[Host; 3]>::try_from(cluster.form(3).await).ok().unwrap();
-    assert_converged(&[&first, &second, &third]).await;
+    let [first, mut second, third] = cluster.form_converged().await;
     let backup = copy_of(&cluster.store_dir(2));
     put_via_leader(&[&first], "admin", "revoked").await;
     assert_converged(&[&first, &second, &third]).await;
@@ -236,10 +233,7 @@ async fn late_report_does_not_leave_a_current_member_marked() {
     for id in [3, 2] {
         restart_and_report(&mut cluster, &mut hosts[id - 1]).await;
     }
-    faults.set(Some(|_, _, kind| match kind {
-        MessageKind::Report => FaultAction::Refuse,
-        _ => FaultAction::Pass,
-    }));
+    faults.allow(|_, _, kind| kind != MessageKind::Report);
     send_old_report(&hosts[1], 3, true).await;
     assert_eq!(hosts[2].member.history().restored, [2].into());
     faults.set(None);
@@ -265,10 +259,7 @@ async fn current_store_is_recognized_without_a_higher_report() {
     let is_marked = || hosts[2].member.history().restored.contains(&2);
     eventually("member 3 knows that member 2 was restored", is_marked).await;
     second.member.shutdown().await;
-    faults.set(Some(|from, to, kind| match (from, to, kind) {
-        (2, 3, MessageKind::Report) => FaultAction::Refuse,
-        _ => FaultAction::Pass,
-    }));
+    faults.allow(|from, to, kind| (from, to, kind) != (2, 3, MessageKind::Report));
     let second = restore_and_start(&mut cluster, 2, &current).await;
     wait_for_participation(&second, Participation::Full).await;
     eventually("member 3 knows that member 2 is current", || !is_marked()).await;
@@ -331,36 +322,21 @@ async fn restart_and_report(cluster: &mut TestCluster, host: &mut Host) {
         .expect("both witnesses receive the report");
 }
 
-/// Makes progress reports fail while the flag is set. Members send these reports so that their
-/// peers can recognize an old copy.
-struct ReportBlocker(AtomicBool);
-
-impl Faults for ReportBlocker {
-    fn before(&self, _: u64, _: u64, kind: MessageKind) -> FaultAction {
-        if kind == MessageKind::Report && self.0.load(Ordering::SeqCst) {
-            FaultAction::Refuse
-        } else {
-            FaultAction::Pass
-        }
-    }
-}
-
 /// The follower loses entries that it acknowledged but never reported, so the leader sees only a
 /// log conflict. The leader must not pass the conflict on to openraft, whose core panics if a
 /// follower has lost acknowledged entries.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_survives_a_follower_that_lost_unreported_entries() {
-    let blocker = Arc::new(ReportBlocker(AtomicBool::new(false)));
     let mut cluster = TestCluster::with_long_leases();
-    cluster.faults = Some(blocker.clone());
-    let [first, second, third] = <[Host; 3]>::try_from(cluster.form(3).await).ok().unwrap();
-    assert_converged(&[&first, &second, &third]).await;
-    blocker.0.store(true, Ordering::SeqCst);
+    let faults = FaultInjector::install(&mut cluster);
+    let [first, second, third] = cluster.form_converged().await;
+    // Members send progress reports so that their peers can recognize an old copy.
+    faults.allow(|_, _, kind| kind != MessageKind::Report);
     let backup = copy_of(&cluster.store_dir(3));
     put_via_leader(&[&first], "admin", "revoked").await;
     assert_converged(&[&first, &second, &third]).await;
     third.member.shutdown().await;
-    blocker.0.store(false, Ordering::SeqCst);
+    faults.set(None);
     let third = restore_and_start(&mut cluster, 3, &backup).await;
     wait_for_participation(&third, Participation::Outdated).await;
     put_via_leader(&[&first], "after", "it").await;
@@ -399,8 +375,7 @@ async fn copy_from_a_single_member_cluster_stops_leading() {
 #[tokio::test(flavor = "multi_thread")]
 async fn full_cluster_restart_needs_no_operator() {
     let mut cluster = TestCluster::new();
-    let hosts = <[Host; 3]>::try_from(cluster.form(3).await).ok().unwrap();
-    assert_converged(&[&hosts[0], &hosts[1], &hosts[2]]).await;
+    let hosts = cluster.form_converged().await;
     shut_down(&[&hosts[0], &hosts[1], &hosts[2]]).await;
     let [first, second, third] = [
         cluster.start(1).await,

@@ -224,17 +224,20 @@ impl TestCluster {
         self.grow(first, count).await
     }
 
+    /// Forms a cluster of three voters, and waits until they have applied the same entries.
+    pub async fn form_converged(&mut self) -> [Host; 3] {
+        let hosts = <[Host; 3]>::try_from(self.form(3).await).ok().unwrap();
+        assert_converged(&hosts.each_ref()).await;
+        hosts
+    }
+
     /// Adds voters 2 to `count` to the single-member cluster of `first`.
     pub async fn grow(&mut self, first: Host, count: u64) -> Vec<Host> {
         wait_until_leader(&first).await;
         let mut hosts = vec![first];
         for id in 2..=count {
             let host = self.start(id).await;
-            hosts[0]
-                .member
-                .add_learner(id, node(id, &host.address), LONG_TIMEOUT)
-                .await
-                .unwrap();
+            add_learner(&hosts[0], &host).await;
             hosts[0].member.promote(id, LONG_TIMEOUT).await.unwrap();
             hosts.push(host);
         }
@@ -304,6 +307,13 @@ pub fn payload(key: &str, value: &str) -> Payload {
 /// Proposes `key=value` on `host`, which must be the leader.
 pub async fn put(host: &Host, key: &str, value: &str) -> Result<Reply, WriteError> {
     host.member.propose(payload(key, value), LONG_TIMEOUT).await
+}
+
+pub async fn add_learner(leader: &Host, learner: &Host) {
+    let id = learner.member.id();
+    let node = node(id, &learner.address);
+    let added = leader.member.add_learner(id, node, LONG_TIMEOUT);
+    added.await.unwrap();
 }
 
 pub async fn wait_until_leader(host: &Host) {
