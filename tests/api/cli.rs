@@ -15,6 +15,7 @@ use aegis_updates_core::plans::strategy::Strategy;
 use aegis_updates_core::state_machine::commands::InvalidateCache;
 use aegis_updates_testbed::in_process::fixtures::{secret_of, spec, token};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
+use aegis_updates_testbed::support::programs::assert_contains;
 use rustix::process::{Pid, Signal};
 use tempfile::TempDir;
 
@@ -189,13 +190,10 @@ async fn detached_watch_reports_plan_still_running() {
         (child.wait().unwrap(), first, rest.join("\n"))
     });
     let (status, first, rest) = interrupted.await.unwrap();
-    assert!(first.contains("plan p-1"), "{first}");
+    assert_contains(&first, &["plan p-1"]);
     assert_eq!(status.code(), Some(6), "{rest}");
-    assert!(
-        rest.contains("detached; the plan is still running"),
-        "{rest}"
-    );
-    assert!(rest.contains("watch p-1"), "{rest}");
+    assert_contains(&rest, &["detached; the plan is still running"]);
+    assert_contains(&rest, &["watch p-1"]);
     rig.shutdown().await;
 }
 

@@ -5,18 +5,14 @@
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::version::{Cluster, Supported};
 use aegis_updates_core::state_machine::refusal::{Refusal, UnsupportedMember};
-use aegis_updates_raft::network::{JOIN, request_join};
-use aegis_updates_raft::pki::{Request, fingerprint};
-use aegis_updates_server::control::peers::wire;
-use aegis_updates_server::control::peers::wire::{JoinRequest, JoinResponse};
+use aegis_updates_server::control::peers::wire::JoinResponse;
 use aegis_updates_server::control::service::WriteError;
 use aegis_updates_testbed::in_process::fixtures::{join_token, joiner, node_name};
-use aegis_updates_testbed::in_process::rig::{ME, Rig, TIMEOUT};
-use http::Request as Message;
-use hyper::body::Bytes;
+use aegis_updates_testbed::in_process::rig::{ME, Rig};
 use serde_json::json;
 
 use crate::client_rejections::ApiRequest;
+use crate::member_rejections::join;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn join_with_unsupported_version_does_not_consume_token() {
@@ -36,14 +32,14 @@ async fn join_with_unsupported_version_does_not_consume_token() {
             supports: Some(newer),
         }],
     };
-    let response = join(&rig, secret, newer).await;
+    let response = join(&rig, joiner(2, secret), Some(newer)).await;
     assert!(
         matches!(&response, JoinResponse::NotAdmitted(WriteError::Refused(actual)) if *actual == refusal),
         "{response:?}"
     );
     assert_eq!(rig.fingerprint(), before);
     // The same token still works for a compatible build.
-    let admitted = join(&rig, secret, Supported::FIRST).await;
+    let admitted = join(&rig, joiner(2, secret), Some(Supported::FIRST)).await;
     assert!(
         matches!(admitted, JoinResponse::Admitted(_)),
         "{admitted:?}"
@@ -67,20 +63,4 @@ async fn finalize_at_current_version_is_a_no_op() {
     }
     assert_eq!(rig.fingerprint(), before);
     rig.shutdown().await;
-}
-
-/// Sends a join request for `node-2` from a build that supports the given cluster versions.
-async fn join(rig: &Rig, token: Digest, supports: Supported) -> JoinResponse {
-    let payload = JoinRequest {
-        owned_by: None,
-        joiner: joiner(2, token),
-        csr_pem: Request::create().unwrap().csr_pem,
-        supports: Some(supports),
-    };
-    let request = Message::post(JOIN)
-        .body(Bytes::from(wire::encode(&payload).unwrap()))
-        .unwrap();
-    let ca = fingerprint(&rig.authority.certificate_pem).unwrap();
-    let response = request_join(&rig.peer, ca, request, TIMEOUT).await.unwrap();
-    wire::decode(response.body()).unwrap()
 }

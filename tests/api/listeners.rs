@@ -16,6 +16,7 @@ use aegis_updates_server::control::peers::client::PeerCallError;
 use aegis_updates_server::control::peers::wire::HostsResponse;
 use aegis_updates_server::control::peers::{client, wire};
 use aegis_updates_testbed::in_process::rig::{ME, Rig, TIMEOUT, wall_now};
+use aegis_updates_testbed::support::programs::assert_contains;
 use http::Request;
 use hyper::body::Bytes;
 
@@ -185,10 +186,7 @@ fn plaintext_non_loopback_listener_fails_at_startup() {
     for api in ["0.0.0.0:0", "[::]:0", "192.0.2.1:7460"] {
         let (code, stderr_text) = serve(api);
         assert_eq!(code, Some(78), "{stderr_text}");
-        assert!(
-            stderr_text.contains("listen.api") && stderr_text.contains("loopback"),
-            "{stderr_text}"
-        );
+        assert_contains(&stderr_text, &["listen.api", "loopback"]);
         assert!(!data_dir.exists(), "{stderr_text}");
     }
     // With a loopback address this check passes, and the daemon fails later because it belongs to

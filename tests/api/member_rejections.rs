@@ -14,11 +14,12 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::base::limits::{GRANT_AGE_MAX, NODES_MAX};
+use aegis_updates_core::base::version::Supported;
 use aegis_updates_core::fleet::intent::{Permit, PermitKind};
 use aegis_updates_core::fleet::observation::{IntentResult, Notice, Observation, Report};
 use aegis_updates_core::plans::strategy::Strategy;
 use aegis_updates_core::state_machine::commands::{
-    AcceptPermit, Command, FormCluster, JoinCluster, PausePlan, RevertNode, Settings, Tick,
+    AcceptPermit, Command, JoinCluster, PausePlan, RevertNode, Tick,
 };
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::submission::Submission;
@@ -29,6 +30,7 @@ use aegis_updates_server::control::peers::wire::{
 };
 use aegis_updates_server::control::peers::{client, wire};
 use aegis_updates_server::control::service::WriteError;
+use aegis_updates_testbed::chaos::harness::bootstrap::founder;
 use aegis_updates_testbed::in_process::fixtures::{
     PLAN, healthy_database, join_token, joiner, node_name, spec, submission,
 };
@@ -55,7 +57,10 @@ impl MemberRequest {
     /// Sends the request and returns its rejection. Panics on any other outcome.
     pub async fn send(self, rig: &Rig) -> Refusal {
         match self {
-            Self::Join(joiner) => join(rig, joiner).await,
+            Self::Join(joiner) => match join(rig, joiner, None).await {
+                JoinResponse::NotAdmitted(WriteError::Refused(refusal)) => refusal,
+                other => panic!("expected a rejection, got {other:?}"),
+            },
             Self::Permit(permit) => {
                 let payload = PermitRequest {
                     node: node_name(2),
@@ -108,26 +113,30 @@ async fn send_as_peer<A: serde::Serialize, T: serde::de::DeserializeOwned>(
 }
 
 /// Sends a join request without a certificate, and returns its rejection.
-async fn join(rig: &Rig, joiner: JoinCluster) -> Refusal {
+pub async fn join(rig: &Rig, joiner: JoinCluster, supports: Option<Supported>) -> JoinResponse {
     let payload = JoinRequest {
         owned_by: None,
         joiner,
         csr_pem: Request::create().unwrap().csr_pem,
-        supports: None,
+        supports,
     };
     let request = Message::post(JOIN)
         .body(Bytes::from(wire::encode(&payload).unwrap()))
         .unwrap();
     let ca = fingerprint(&rig.authority.certificate_pem).unwrap();
     let response = request_join(&rig.peer, ca, request, TIMEOUT).await.unwrap();
-    match wire::decode(response.body()).unwrap() {
-        JoinResponse::NotAdmitted(WriteError::Refused(refusal)) => refusal,
-        other => panic!("expected a rejection, got {other:?}"),
-    }
+    wire::decode(response.body()).unwrap()
 }
 
 /// A prepared cluster, and a request that it must reject.
 pub type Case = (Rig, MemberRequest);
+
+/// Returns the case in which node 2 requests a permit while every node is healthy.
+fn request_permit(rig: Rig, kind: PermitKind, attempt: u64) -> Case {
+    rig.send_health_samples();
+    let permit = rig.permit(kind, attempt);
+    (rig, MemberRequest::Permit(permit))
+}
 
 pub async fn not_formed() -> Case {
     let payload = MemberRequest::Join(joiner(2, Digest::of(b"secret")));
@@ -135,20 +144,7 @@ pub async fn not_formed() -> Case {
 }
 
 pub async fn already_formed() -> Case {
-    let founder = FormCluster {
-        cluster: "another".to_owned(),
-        node: node_name(1),
-        member: ME,
-        address: String::new(),
-        api: String::new(),
-        peer: String::new(),
-        zone: None,
-        key: None,
-        observe_only: false,
-        settings: Settings::default(),
-        token: None,
-        version: None,
-    };
+    let founder = founder("another", node_name(1));
     (
         Rig::with_nodes(1).await,
         MemberRequest::Local(Box::new(Command::FormCluster(founder))),
@@ -242,17 +238,13 @@ pub async fn permit_answered() -> Case {
         used_restart_permit: false,
     };
     rig.commit_report(2, healthy_database(), final_report).await;
-    rig.send_health_samples();
-    let permit = rig.permit(PermitKind::Drain, 1);
-    (rig, MemberRequest::Permit(permit))
+    request_permit(rig, PermitKind::Drain, 1)
 }
 
 /// Triggers `PermitOutOfOrder`: the host requests a restart permit before a drain permit.
 pub async fn begin_out_of_order() -> Case {
     let rig = Rig::granted().await;
-    rig.send_health_samples();
-    let permit = rig.permit(PermitKind::Restart, 1);
-    (rig, MemberRequest::Permit(permit))
+    request_permit(rig, PermitKind::Restart, 1)
 }
 
 /// In a hard fork, all nodes restart together. One node requests its restart permit before the
@@ -269,35 +261,27 @@ pub async fn not_in_step() -> Case {
     let permit = rig.permit(PermitKind::Drain, 1);
     let drain = Command::AcceptPermit(AcceptPermit { node, permit });
     rig.must_apply(MemberId(2), drain).await;
-    rig.send_health_samples();
-    let permit = rig.permit(PermitKind::Restart, 2);
-    (rig, MemberRequest::Permit(permit))
+    request_permit(rig, PermitKind::Restart, 2)
 }
 
 /// Triggers `PermitRepeated`: the host requests the drain permit that it already holds.
 pub async fn begin_repeated() -> Case {
     let rig = Rig::permitted().await;
-    rig.send_health_samples();
-    let permit = rig.permit(PermitKind::Drain, 1);
-    (rig, MemberRequest::Permit(permit))
+    request_permit(rig, PermitKind::Drain, 1)
 }
 
 pub async fn plan_not_in_progress() -> Case {
     let rig = Rig::granted().await;
     rig.must_apply(ME, Command::PausePlan(PausePlan { plan: PLAN }))
         .await;
-    rig.send_health_samples();
-    let permit = rig.permit(PermitKind::Drain, 1);
-    (rig, MemberRequest::Permit(permit))
+    request_permit(rig, PermitKind::Drain, 1)
 }
 
 /// Triggers `GrantOfOldTerm`: the grant was committed before the leader's current term.
 pub async fn take_of_old_term() -> Case {
     let rig = Rig::granted().await.restart().await;
     rig.open_term().await;
-    rig.send_health_samples();
-    let permit = rig.permit(PermitKind::Drain, 1);
-    (rig, MemberRequest::Permit(permit))
+    request_permit(rig, PermitKind::Drain, 1)
 }
 
 /// Triggers `GrantTooOld`: the host requests a permit more than `GRANT_AGE_MAX` after the grant.
@@ -314,9 +298,7 @@ pub async fn take_too_old() -> Case {
         };
         rig.append(&timed_tick).await.unwrap();
     }
-    rig.send_health_samples();
-    let permit = rig.permit(PermitKind::Drain, 1);
-    (rig, MemberRequest::Permit(permit))
+    request_permit(rig, PermitKind::Drain, 1)
 }
 
 /// If approvals are required, a plan needs an identifiable author. A command from a host could come

@@ -10,6 +10,7 @@ use aegis_updates_core::state_machine::commands::{AdvanceEpoch, InvalidateCache}
 use aegis_updates_server::control::peers::wire::PermitRequest;
 use aegis_updates_testbed::in_process::fixtures::{node_name, old_binary};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
+use aegis_updates_testbed::support::programs::assert_contains;
 use serde_json::json;
 
 use crate::client_rejections::{ApiRequest, Case, plan_request};
@@ -77,10 +78,7 @@ async fn restart_permit_waits_for_cache_invalidation() {
     rig.must_apply(ME, InvalidateCache { keys, epoch: 1 }.into())
         .await;
     let error_message = request_permit().await.unwrap_err().to_string();
-    assert!(
-        error_message.contains("cache invalidation"),
-        "{error_message}"
-    );
+    assert_contains(&error_message, &["cache invalidation"]);
     // These samples show that it has been applied.
     rig.send_health_samples();
     request_permit().await.unwrap();

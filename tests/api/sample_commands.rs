@@ -22,17 +22,17 @@ use aegis_updates_core::state_machine::commands::plan::edit_plan::Source;
 use aegis_updates_core::state_machine::commands::{
     AbortSnapshot, AcknowledgeLoss, AdvanceEpoch, ApprovePlan, ApproveSnapshot, CancelPlan, Change,
     ChangeSettings, ClearDrift, CloseMembership, Command, DropScope, EditPlan, ExecutePlan,
-    FormCluster, HoldRolls, InheritNode, InvalidateCache, LabelNode, LiftQuarantine, MarkNodeDown,
-    MarkNodeUp, OpenMembership, OverrideGate, PausePlan, ProposeSnapshot, PruneJournal,
-    PublishPolicy, PutScope, QuarantineRelease, RaiseVersion, RecordUpload, ReleaseHold,
-    ReleaseSlot, ReplaceAdmin, RestoreBackups, RestoreState, ResumePlan, RetryNode, RevokeToken,
-    RollBackPlan, RotateToken, ScheduleRolls, Settings, SkipNode, StartCaRotation, TrustRepository,
-    UndrainNode, UpdateMetadata,
+    HoldRolls, InheritNode, InvalidateCache, LabelNode, LiftQuarantine, MarkNodeDown, MarkNodeUp,
+    OpenMembership, OverrideGate, PausePlan, ProposeSnapshot, PruneJournal, PublishPolicy,
+    PutScope, QuarantineRelease, RaiseVersion, RecordUpload, ReleaseHold, ReleaseSlot,
+    ReplaceAdmin, RestoreBackups, RestoreState, ResumePlan, RetryNode, RevokeToken, RollBackPlan,
+    RotateToken, ScheduleRolls, SkipNode, StartCaRotation, TrustRepository, UndrainNode,
+    UpdateMetadata,
 };
+use aegis_updates_testbed::chaos::harness::bootstrap::founder;
 use aegis_updates_testbed::in_process::fixtures::{
     join_token, joiner, node_name, repository, spec, token,
 };
-use aegis_updates_testbed::in_process::rig::ME;
 
 use crate::command_sweep::{PLANS, nodes};
 
@@ -182,20 +182,7 @@ pub fn release_commands() -> Vec<Command> {
 /// Commands for forming and joining a cluster, settings, CA rotation, the cluster version and
 /// membership changes.
 pub fn membership_commands() -> Vec<Command> {
-    let founder = FormCluster {
-        cluster: "another".to_owned(),
-        node: node_name(1),
-        member: ME,
-        address: String::new(),
-        api: String::new(),
-        peer: String::new(),
-        zone: None,
-        key: None,
-        observe_only: false,
-        settings: Settings::default(),
-        token: None,
-        version: None,
-    };
+    let founder = founder("another", node_name(1));
     let mut commands = vec![
         Command::FormCluster(founder),
         Command::JoinCluster(joiner(2, Digest::of(b"guessed"))),

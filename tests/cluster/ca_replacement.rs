@@ -92,10 +92,7 @@ async fn ca_replacement_under_writes_rejects_old_certificates() {
             "the old CA must be trusted before the rotation: {response:?}"
         );
     }
-    cluster
-        .members
-        .iter_mut()
-        .for_each(TestMember::start_sampling);
+    cluster.start_sampling();
     let term = cluster.member_service(0).consensus().term;
     let old_fingerprint = cluster.member_service(0).identity().ca_fingerprint;
     // Start the rotation at a follower. Write to each member in turn until the rotation has
@@ -156,13 +153,9 @@ async fn ca_replacement_under_writes_rejects_old_certificates() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ca_replacement_waits_for_stopped_member() {
-    let mut cluster = TestCluster::new(3).await;
-    cluster.wait_for_voters(3).await;
+    let mut cluster = TestCluster::with_three_voters().await;
     let leader = cluster.member_service(cluster.leader()).replica().me();
-    cluster
-        .members
-        .iter_mut()
-        .for_each(TestMember::start_sampling);
+    cluster.start_sampling();
     start_rotation(cluster.member_service(0)).await;
     // In each phase, stop a follower, check that the rotation waits for it, and restart it.
     for expected_phase in [Phase::Trust, Phase::Present, Phase::DropOld] {

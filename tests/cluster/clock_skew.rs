@@ -6,10 +6,11 @@
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use aegis_updates_core::base::ids::{Generation, NodeName};
+use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::limits::CLOCK_SKEW_MAX;
 use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_raft::store::{ClockReading, HostClock, SystemClock};
+use aegis_updates_testbed::chaos::harness::helpers::healthy_sample;
 
 use super::support::{TestCluster, create_token, eventually};
 
@@ -46,26 +47,14 @@ impl HostClock for OffsetClock {
 /// Returns the health sample of a healthy, ready database.
 pub fn sample() -> Sample {
     Sample {
-        healthy: true,
-        version: None,
-        digest: None,
-        ready: true,
-        drained: false,
-        safe_to_stop: Ok(()),
-        has_response: false,
-        is_health_unknown: false,
-        replication: None,
         disk_free_bytes: 1,
-        generation: Generation::default(),
-        step: None,
-        remarks: Default::default(),
+        ..healthy_sample()
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicated_time_ignores_skewed_leader_clock() {
-    let cluster = TestCluster::new(3).await;
-    cluster.wait_for_voters(3).await;
+    let cluster = TestCluster::with_three_voters().await;
     let started_ms = SystemClock::new().unwrap().now().wall_ms;
     // Set the leader's clock ten years ahead, and then ten years behind.
     for (number, ahead_ms) in [TEN_YEARS_MS, -TEN_YEARS_MS].into_iter().enumerate() {

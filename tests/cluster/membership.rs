@@ -15,8 +15,7 @@ use super::support::{TestCluster, WAIT_TIMEOUT, admin_call, create_token, eventu
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn write_at_follower_is_readable_at_every_member() {
-    let cluster = TestCluster::new(3).await;
-    cluster.wait_for_voters(3).await;
+    let cluster = TestCluster::with_three_voters().await;
     let leader = cluster.leader();
     let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let written = cluster
@@ -24,10 +23,7 @@ async fn write_at_follower_is_readable_at_every_member() {
         .await;
     assert!(matches!(written, Ok(Reply::Token { .. })), "{written:?}");
     for index in [leader, follower, other] {
-        let reading = cluster
-            .member_service(index)
-            .read(Consistency::Linearizable)
-            .await;
+        let reading = cluster.read_at(index, Consistency::Linearizable).await;
         let reading = reading.unwrap();
         assert_eq!(reading.stale_ms, None);
         assert!(reading.state.tokens.contains_key("written-at-a-follower"));
@@ -75,8 +71,7 @@ async fn third_member_adds_voters_and_leadership_transfers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_member_name_can_be_reused() {
-    let mut cluster = TestCluster::new(3).await;
-    cluster.wait_for_voters(3).await;
+    let mut cluster = TestCluster::with_three_voters().await;
     let removed_index = (cluster.leader() + 1) % 3;
     let name = cluster.member_service(removed_index).identity().node;
     let actor = admin_call(create_token("x")).actor;
@@ -103,8 +98,7 @@ async fn removed_member_name_can_be_reused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_only_command_is_not_forwarded() {
-    let cluster = TestCluster::new(3).await;
-    cluster.wait_for_voters(3).await;
+    let cluster = TestCluster::with_three_voters().await;
     let follower = (cluster.leader() + 1) % 3;
     let command = Command::CloseMembership(CloseMembership { done: true });
     let result = cluster.write_at(follower, command).await;
@@ -114,8 +108,7 @@ async fn leader_only_command_is_not_forwarded() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn demoted_member_stays_learner_until_promoted() {
-    let cluster = TestCluster::new(3).await;
-    cluster.wait_for_voters(3).await;
+    let cluster = TestCluster::with_three_voters().await;
     let index = (cluster.leader() + 1) % 3;
     let name = cluster.member_service(index).identity().node;
     let member = cluster.members[index].id();
@@ -189,8 +182,7 @@ async fn membership_change_that_loses_quorum_is_rejected() {
 /// A joint-consensus change takes two log entries, and its initiator may stop between them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_finishes_abandoned_joint_change() {
-    let cluster = TestCluster::new(3).await;
-    cluster.wait_for_voters(3).await;
+    let cluster = TestCluster::with_three_voters().await;
     let leader = cluster.leader();
     let member_service = cluster.member_service(leader);
     let mut change = Box::pin(

@@ -18,9 +18,7 @@ const GAP_MS: u64 = 2 * QUORUM_LOSS_GRACE.0;
 async fn cluster_with_plan(members: usize) -> TestCluster {
     let mut cluster = TestCluster::new(members).await;
     cluster.wait_for_voters(members).await;
-    for member in &mut cluster.members {
-        member.start_sampling();
-    }
+    cluster.start_sampling();
     let strategy = Strategy {
         on_quorum_loss: OnQuorumLoss::Pause,
         ..Strategy::default()

@@ -33,8 +33,7 @@ const REQUESTS: usize = 100;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn majority_continues_when_leader_is_partitioned() {
-    let cluster = TestCluster::new(3).await;
-    cluster.wait_for_voters(3).await;
+    let cluster = TestCluster::with_three_voters().await;
     let old_leader = cluster.leader();
     let other = (old_leader + 1) % 3;
     cluster
@@ -56,17 +55,13 @@ async fn majority_continues_when_leader_is_partitioned() {
     cluster.partitions.heal();
     eventually("the old leader catches up", async || {
         let local = cluster
-            .member_service(old_leader)
-            .read(Consistency::Local)
+            .read_at(old_leader, Consistency::Local)
             .await
             .unwrap();
         local.state.tokens.contains_key("after")
     })
     .await;
-    let state = cluster
-        .member_service(old_leader)
-        .read(Consistency::Linearizable)
-        .await;
+    let state = cluster.read_at(old_leader, Consistency::Linearizable).await;
     let tokens = &state.unwrap().state.tokens;
     assert!(tokens.contains_key("before"));
     cluster.shutdown().await;
@@ -75,8 +70,7 @@ async fn majority_continues_when_leader_is_partitioned() {
 #[tokio::test(start_paused = true)]
 async fn isolated_leader_responds_in_time_and_reads_locally() {
     pace_clock();
-    let cluster = TestCluster::new(3).await;
-    cluster.wait_for_voters(3).await;
+    let cluster = TestCluster::with_three_voters().await;
     let leader = cluster.leader();
     check_isolated_member(cluster, leader).await;
 }
@@ -84,8 +78,7 @@ async fn isolated_leader_responds_in_time_and_reads_locally() {
 #[tokio::test(start_paused = true)]
 async fn isolated_follower_responds_in_time_and_reads_locally() {
     pace_clock();
-    let cluster = TestCluster::new(3).await;
-    cluster.wait_for_voters(3).await;
+    let cluster = TestCluster::with_three_voters().await;
     let follower = (cluster.leader() + 1) % 3;
     check_isolated_member(cluster, follower).await;
 }
@@ -149,11 +142,7 @@ async fn check_isolated_member(cluster: TestCluster, isolated: usize) {
     );
 
     // A local read still works, and reports that it is stale.
-    let local = cluster
-        .member_service(isolated)
-        .read(Consistency::Local)
-        .await
-        .unwrap();
+    let local = cluster.read_at(isolated, Consistency::Local).await.unwrap();
     assert!(local.state.tokens.contains_key("busy-0-0"));
     assert!(local.stale_ms.is_some_and(|age| age >= 1_000), "{local:?}");
     // After healing, each response must be consistent with the final state.
@@ -310,11 +299,7 @@ fn is_unavailable(response: &Result<Reply, WriteError>) -> bool {
 async fn read_with_retries(cluster: &TestCluster, index: usize) -> StateRead {
     let mut reading = None;
     eventually("a linearizable read succeeds again", async || {
-        reading = cluster
-            .member_service(index)
-            .read(Consistency::Linearizable)
-            .await
-            .ok();
+        reading = cluster.read_at(index, Consistency::Linearizable).await.ok();
         reading.is_some()
     })
     .await;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use aegis_updates_api::member::Identity;
+use aegis_updates_api::member::{Consistency, Identity, StateRead};
 use aegis_updates_core::access::token::Permission;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;
@@ -29,8 +29,11 @@ use aegis_updates_server::control::peers::wire::{
     Admitted, HostCheck, HostCheckRequest, JoinRequest, JoinResponse,
 };
 use aegis_updates_server::control::replica::{Replica, Timeouts};
-use aegis_updates_server::control::service::{StateService as _, StatusService as _, WriteError};
+use aegis_updates_server::control::service::{
+    StateService as _, StatusService as _, Unavailable, WriteError,
+};
 use aegis_updates_server::control::{member_service, reconciler, term};
+use aegis_updates_testbed::chaos::harness::bootstrap::{founder, founder_credentials};
 pub use aegis_updates_testbed::chaos::harness::helpers::{
     CLUSTER, StubHost, TIMING, WAIT_TIMEOUT, admin_call, create_token, eventually,
 };
@@ -193,6 +196,12 @@ impl TestCluster {
         Self::new_in(count, memory_or_temp_dir()).await
     }
 
+    pub async fn with_three_voters() -> Self {
+        let cluster = Self::new(3).await;
+        cluster.wait_for_voters(3).await;
+        cluster
+    }
+
     /// Like `new`, with the members' stores below `parent_dir`.
     pub async fn new_in(count: usize, parent_dir: PathBuf) -> Self {
         let authority = Authority::create(CLUSTER, wall_now()).unwrap();
@@ -227,18 +236,7 @@ impl TestCluster {
     async fn form(&mut self) {
         let listener = member_listener().await;
         let peer = listener.local_addr().unwrap().to_string();
-        let request = Request::create().unwrap();
-        let host = ["127.0.0.1".to_owned()];
-        let now = wall_now();
-        let certificate_pem = self
-            .authority
-            .issue(&request.csr_pem, CLUSTER, 1, &host, now)
-            .unwrap();
-        let credentials = Credentials {
-            authority_pem: self.authority.certificate_pem.clone(),
-            certificate_pem,
-            key_pem: request.key_pem,
-        };
+        let credentials = founder_credentials(&self.authority, listener.local_addr().unwrap());
         let keys = Keys {
             credentials,
             authorities: vec![self.authority.clone()],
@@ -254,21 +252,13 @@ impl TestCluster {
         };
         replica.member().init(raft_node).await.unwrap();
         let founder = FormCluster {
-            cluster: CLUSTER.to_owned(),
-            node: "node-1".parse().unwrap(),
-            member: MemberId(1),
             address: "http://127.0.0.1:1".to_owned(),
-            api: String::new(),
             peer,
-            zone: None,
-            key: None,
-            observe_only: false,
             settings: Settings {
                 url_allow: vec!["https://".to_owned()],
                 ..Settings::default()
             },
-            token: None,
-            version: None,
+            ..founder(CLUSTER, "node-1".parse().unwrap())
         };
         let form = replica.member_request(Command::FormCluster(founder));
         eventually("the cluster is formed", async || {
@@ -421,6 +411,14 @@ impl TestCluster {
 
     pub fn member_service(&self, index: usize) -> &MemberService {
         &self.members[index].member_service
+    }
+
+    pub fn start_sampling(&mut self) {
+        self.members.iter_mut().for_each(TestMember::start_sampling);
+    }
+
+    pub async fn read_at(&self, index: usize, mode: Consistency) -> Result<StateRead, Unavailable> {
+        self.member_service(index).read(mode).await
     }
 
     /// Submits a client's write to the member at `index`.

@@ -2,6 +2,8 @@
 //! 1 to the current build, which migrates their data. A plan that the old release started must
 //! still complete. `cargo xtask upgrade` builds that release and runs these tests.
 
+use aegis_updates_testbed::support::programs::assert_prints;
+
 use crate::cluster::{CURRENT_BUILD, Cluster, NODES, released_build};
 use crate::open::{assert_members_agree, assert_serving};
 use crate::scenario::{self, NEW_VERSION};
@@ -96,8 +98,7 @@ async fn migration_is_refused_while_the_old_daemon_runs() {
     scenario::form(&mut cluster).await;
     cluster.program = CURRENT_BUILD.into();
     let output = cluster.serve_command("db1").output().await.unwrap();
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(stderr.contains("stop that daemon first"), "{stderr}");
+    assert_prints(&output.stderr, &["stop that daemon first"]);
     // The format 1 `resident` directory is untouched, and the old daemon still responds.
     assert!(cluster.path("db1/updater/resident").exists());
     cluster.get("db1", "/cluster").await;

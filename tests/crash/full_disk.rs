@@ -4,9 +4,9 @@
 //! The disk is a tmpfs mount, so the test needs root. `HostFiles` runs the daemon's file operations
 //! on it, without a cluster.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 
+use aegis_updates_testbed::support::programs::Mount;
 use tokio::runtime::Runtime;
 
 use crate::host_files::{Baseline, HostFiles, Operation, release};
@@ -14,41 +14,6 @@ use crate::tally::Tally;
 
 /// One page, which is the allocation unit of tmpfs.
 const PAGE_SIZE: usize = 4096;
-
-/// A tmpfs mount, which is unmounted on drop.
-struct Tmpfs(PathBuf);
-
-impl Tmpfs {
-    fn mount(mount_point: &Path, bytes: usize) -> Self {
-        let size = format!("size={bytes}");
-        let mounted = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &size, "tmpfs"])
-            .arg(mount_point)
-            .output()
-            .unwrap();
-        assert!(
-            mounted.status.success(),
-            "this test needs root and permission to mount: {mounted:?}"
-        );
-        Self(mount_point.to_owned())
-    }
-
-    fn resize(&self, bytes: usize) {
-        let size = format!("remount,size={bytes}");
-        let remounted = Command::new("mount")
-            .args(["-o", &size])
-            .arg(&self.0)
-            .output();
-        assert!(remounted.unwrap().status.success());
-    }
-}
-
-impl Drop for Tmpfs {
-    fn drop(&mut self) {
-        // Unmount lazily, so that a panic leaves nothing mounted.
-        let _ = Command::new("umount").arg("-l").arg(&self.0).output();
-    }
-}
 
 #[test]
 #[ignore = "needs root and permission to mount: cargo xtask test --real"]
@@ -68,7 +33,7 @@ fn update_on_full_disk_is_atomic_and_resumes() {
 fn run_case(bytes: usize) -> Result<String, String> {
     let root = tempfile::tempdir().unwrap();
     // Start with a large disk so that the setup succeeds, and shrink it afterwards.
-    let disk = Tmpfs::mount(root.path(), 64 << 20);
+    let disk = Mount::tmpfs(root.path(), "size=64m");
     let host_files = HostFiles::create(root.path());
     let baseline = Baseline::capture(&host_files);
     disk.resize(bytes.max(used_bytes(root.path())));

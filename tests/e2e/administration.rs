@@ -15,6 +15,7 @@ use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli, run_cli_ok};
 use aegis_updates_testbed::support::prerequisites::require_program;
+use aegis_updates_testbed::support::programs::assert_prints;
 use aegis_updates_testbed::support::wait::wait_until;
 use serde_json::json;
 use tokio::process::Command;
@@ -51,8 +52,7 @@ async fn two_scopes_roll_at_once_and_share_the_budget() {
     // A third roll overlaps an active plan, so it is rejected.
     let third = ["--yes", "roll", "1.2.0", "--nodes", "n1", "--detach"];
     let refused = run_cli(&cluster, "n3", &third).await;
-    let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(stderr.contains("plan p-1 is still active"), "{stderr}");
+    assert_prints(&refused.stderr, &["plan p-1 is still active"]);
     wait_until(2 * WAIT_TIMEOUT, "both plans have ended", async || {
         let response = cluster.api.get("/cluster", WAIT_TIMEOUT).await;
         response.is_ok_and(|response| response["live_plans"] == json!([]))

@@ -19,6 +19,7 @@ use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{
     FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli, run_cli_ok, scope_status,
 };
+use aegis_updates_testbed::support::programs::assert_prints;
 use aegis_updates_testbed::support::wait::wait_until;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -128,8 +129,7 @@ async fn propose_plan(cluster: &Cluster) -> Release {
     // The control socket does not identify the caller, who could be one of the approvers, so a
     // token is required.
     let anonymous_roll = run_cli(cluster, "n3", &roll).await;
-    let message = String::from_utf8_lossy(&anonymous_roll.stderr).into_owned();
-    assert!(message.contains("--token-file"), "{message}");
+    assert_prints(&anonymous_roll.stderr, &["--token-file"]);
     let create_token = ["token", "create", "--role", "operator", "--id", "dora"];
     let dora = cluster.hosts[0].directory.join("dora.token");
     std::fs::write(&dora, run_cli(cluster, "n1", &create_token).await.stdout).unwrap();

@@ -10,6 +10,7 @@ use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
+use aegis_updates_testbed::support::programs::assert_contains;
 use aegis_updates_testbed::support::wait::wait_for;
 use serde_json::json;
 
@@ -68,10 +69,7 @@ async fn checks_gate_the_roll_and_hooks_run_per_node() {
     let stdout = String::from_utf8_lossy(&failed_roll.stdout);
     // Exit code 11: the update was rolled back.
     assert_eq!(failed_roll.status.code(), Some(11), "{failed_roll:?}");
-    assert!(
-        stdout.contains("smoke") && stdout.contains("orders fail"),
-        "{stdout}"
-    );
+    assert_contains(&stdout, &["smoke", "orders fail"]);
     stage::wait_all_healthy(&cluster, &observer).await;
     // One node was drained twice: for its update and for its rollback.
     assert_eq!(["drained", "before", "rejoined"].map(hook_count), [2, 0, 2]);

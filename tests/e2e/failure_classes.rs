@@ -9,7 +9,6 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::journal::fact::Fact;
@@ -23,6 +22,7 @@ use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::rules::access_control;
 use aegis_updates_testbed::secrets::Secrets;
 use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli, run_cli_ok, scope_status};
+use aegis_updates_testbed::support::programs::Mount;
 use aegis_updates_testbed::trace::Trace;
 use aegis_updates_testbed::{scenarios, stage};
 use serde_json::{Value, json};
@@ -181,16 +181,15 @@ enum InjectedFault {
     None,
     MovedAside(PathBuf),
     Created(PathBuf),
-    Mounted(PathBuf),
+    Mounted { _mount: Mount },
 }
 
 impl Drop for InjectedFault {
     fn drop(&mut self) {
         match self {
-            Self::None => {}
+            Self::None | Self::Mounted { .. } => {}
             Self::MovedAside(path) => fs::rename(path.with_extension("aside"), path).unwrap(),
             Self::Created(path) => fs::remove_file(path).unwrap(),
-            Self::Mounted(path) => drop(Command::new("umount").arg("-l").arg(path).status()),
         }
     }
 }
@@ -241,12 +240,8 @@ async fn prepare_failing_plan(
         }
         DiskFull => {
             let mount_point = cluster.hosts[1].directory.join("updater/artifacts");
-            let mut mount = Command::new("mount");
-            mount
-                .args(["-t", "tmpfs", "-o", "size=64k,mode=700", "tmpfs"])
-                .arg(&mount_point);
-            assert!(mount.status().unwrap().success(), "mounting needs root");
-            InjectedFault::Mounted(mount_point)
+            let _mount = Mount::tmpfs(&mount_point, "size=64k,mode=700");
+            InjectedFault::Mounted { _mount }
         }
     };
     (body, injected)

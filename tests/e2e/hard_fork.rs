@@ -10,6 +10,7 @@ use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
 use aegis_updates_testbed::support::http::request;
+use aegis_updates_testbed::support::programs::assert_prints;
 use aegis_updates_testbed::support::release::reference_node;
 use aegis_updates_testbed::support::wait::wait_until;
 use rustix::process::Signal;
@@ -78,8 +79,7 @@ async fn old_and_new_versions_never_overlap() {
     let delegate = ["--in-flight", "delegate"];
     // The Aegis adapter cannot hand sessions over to the new release, so this plan is rejected.
     let refused = roll(&cluster, Recipe::healthy("1.1.0"), &delegate).await;
-    let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(stderr.contains("adapter_cannot"), "{stderr}");
+    assert_prints(&refused.stderr, &["adapter_cannot"]);
     let addresses = cluster.hosts.iter();
     let addresses = addresses.map(|host| host.ports.database.address().to_string());
     let stop = CancellationToken::new();

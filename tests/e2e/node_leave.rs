@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use aegis_updates_testbed::stage;
+use aegis_updates_testbed::support::programs::assert_prints;
 
 /// Lists the files of aegis-updates in the database's install directory.
 fn updater_files(directory: &Path) -> Vec<String> {
@@ -40,11 +41,7 @@ async fn leave_removes_updater_files_and_keeps_database_running() {
     ];
     // The command is rejected while the daemon runs.
     let refused = host.run(cluster.tools.command(), &leave).await.unwrap();
-    let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(
-        stderr.contains("stop the daemon on this host first"),
-        "{stderr}"
-    );
+    assert_prints(&refused.stderr, &["stop the daemon on this host first"]);
 
     cluster.host_mut(&name).unwrap().stop().await.unwrap();
     let host = cluster.host(&name).unwrap();

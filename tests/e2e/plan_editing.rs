@@ -9,6 +9,7 @@ use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli, run_cli_ok};
+use aegis_updates_testbed::support::programs::assert_contains;
 use aegis_updates_testbed::support::wait::wait_until;
 
 use crate::roll_tracker::assert_all_run;
@@ -101,10 +102,7 @@ async fn scope_cutover_and_rollback_by_name() {
     run_cli_ok(&cluster, "n1", &[&cutover[..], &release_args].concat()).await;
     assert_scope_version("1.1.0").await;
     let (_, text) = run_and_capture(&cluster, &["scope", "partitions", "search"]).await;
-    assert!(
-        text.contains("no host was unreachable during p-1"),
-        "{text}"
-    );
+    assert_contains(&text, &["no host was unreachable during p-1"]);
     let rollback = ["--yes", "scope", "rollback", "search"];
     run_cli_ok(&cluster, "n3", &rollback).await;
     assert_scope_version("1.0.0").await;
@@ -125,7 +123,7 @@ async fn scope_cutover_and_rollback_by_name() {
     assert!(code == 3 && text.contains("also includes n1\n"), "{text}");
     let (_, text) = run_and_capture(&cluster, &["plan", "diff", "p-1", "p-3"]).await;
     assert_eq!(text.lines().count(), 2, "{text}");
-    assert!(text.contains("n2 → n1, n2"), "{text}");
+    assert_contains(&text, &["n2 → n1, n2"]);
 }
 
 /// The new plan keeps the single node and the short deadlines of the plan that it replaces.
@@ -150,10 +148,7 @@ async fn superseding_plan_inherits_nodes_and_deadlines() {
     // `scope approve` finds the pending plan and asks for confirmation.
     let (_, text) =
         run_and_capture(&cluster, &["scope", "approve", "search", "--key", "none"]).await;
-    assert!(
-        text.contains("p-1, created by ") && text.contains("Approve this plan?"),
-        "{text}"
-    );
+    assert_contains(&text, &["p-1, created by ", "Approve this plan?"]);
     // The replacement differs only in its digest.
     let supersede = ["--yes", "plan", "supersede", "p-1", "1.1.0", "--url", &url];
     let supersede = [&supersede[..], &["--sha256", &release.sha256]].concat();

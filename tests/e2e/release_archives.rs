@@ -12,6 +12,7 @@ use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, run_cli, run_cli_ok};
+use aegis_updates_testbed::support::programs::assert_prints;
 use aegis_updates_testbed::support::release::reference_node;
 use aegis_updates_testbed::timings::Timings;
 
@@ -186,10 +187,9 @@ async fn directory_release_installs_and_rolls_back_as_a_unit() {
     let digest = digest.to_string();
     let roll = ["--yes", "roll", "1.1.0", "--url", &url, "--sha256", &digest];
     let refused = run_cli(&cluster, "n1", &roll).await;
-    let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(
-        stderr.contains("roll an archive of the release directory"),
-        "{stderr}"
+    assert_prints(
+        &refused.stderr,
+        &["roll an archive of the release directory"],
     );
     assert_eq!(marker_contents(), ["1.0.0"; 3]);
 

@@ -4,6 +4,7 @@
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, run_cli, run_cli_ok};
+use aegis_updates_testbed::support::programs::{assert_contains, assert_prints};
 use aegis_updates_testbed::support::release::reference_node;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -27,14 +28,13 @@ async fn uploaded_binary_rolls_without_an_origin() {
     let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
     let command = stderr.split('`').find(|part| part.contains("--url-allow"));
     let command = command.unwrap_or_else(|| panic!("{stderr}"));
-    assert!(command.contains("upload://"), "{command}");
+    assert_contains(command, &["upload://"]);
     let arguments: Vec<&str> = command.split(' ').skip(1).chain(["--yes"]).collect();
     run_cli_ok(&cluster, "n3", &arguments).await;
 
     run_cli_ok(&cluster, "n2", &["release", "upload", "1.1.0", &file]).await;
     let listed = run_cli(&cluster, "n1", &["release", "list"]).await;
-    let listed = String::from_utf8_lossy(&listed.stderr);
-    assert!(listed.contains("uploaded: 1.1.0 ("), "{listed}");
+    assert_prints(&listed.stderr, &["uploaded: 1.1.0 ("]);
     let roll = [&["--yes", "roll", "1.1.0"], &FAST_ROLL_FLAGS[..]].concat();
     let rolled = run_cli(&cluster, "n3", &roll).await;
     assert!(rolled.status.success(), "{rolled:?}");

@@ -13,6 +13,7 @@ use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli, run_cli_ok};
 use aegis_updates_testbed::support::prerequisites::require_program;
+use aegis_updates_testbed::support::programs::assert_contains;
 use tokio::process::Command;
 
 use crate::approvals::Approver;
@@ -81,7 +82,7 @@ async fn external_program_approves_plans_for_its_scope() {
         &format!("plan preview {tested} {by_dora} --simulate --snapshot"),
     )
     .await;
-    assert!(dry_run.contains("Completed"), "{dry_run}");
+    assert_contains(&dry_run, &["Completed"]);
     run_expecting(&cluster, 0, &format!("roll {tested} {by_dora}")).await;
     let journal = run_expecting(&cluster, 0, "journal list --family UpgradeExecution").await;
     assert!(
@@ -91,10 +92,7 @@ async fn external_program_approves_plans_for_its_scope() {
     // `--family` filters out events of other kinds.
     assert!(!journal.contains("token ci created"), "{journal}");
     let scope = run_expecting(&cluster, 0, "scope show payments").await;
-    assert!(
-        scope.contains("plan pending") && scope.contains("versions 1.1.0"),
-        "{scope}"
-    );
+    assert_contains(&scope, &["plan pending", "versions 1.1.0"]);
     let output = run_expecting(&cluster, 0, "scope partitions payments").await;
     assert!(
         output.contains("during p-2"),
@@ -117,10 +115,7 @@ async fn irreversible_roll_takes_backups_and_can_be_superseded() {
     let world_writable = fs::Permissions::from_mode(0o666);
     fs::set_permissions(cluster.hosts[1].config_path(), world_writable).unwrap();
     let output = run_expecting(&cluster, 0, &format!("plan preview {bad}")).await;
-    assert!(
-        output.contains("on n2:") && output.contains("chmod go-w"),
-        "{output}"
-    );
+    assert_contains(&output, &["on n2:", "chmod go-w"]);
     fs::set_permissions(
         cluster.hosts[1].config_path(),
         fs::Permissions::from_mode(0o600),
@@ -130,10 +125,9 @@ async fn irreversible_roll_takes_backups_and_can_be_superseded() {
     let starts = observer.observations().starts("n2", 0);
     let roll = format!("roll {bad} --irreversible --snapshot --verify-deadline 2s");
     let output = run_expecting(&cluster, 13, &roll).await;
-    assert!(
-        output.contains("CANNOT BE ROLLED BACK")
-            && output.contains("the database backup on n3 failed"),
-        "{output}"
+    assert_contains(
+        &output,
+        &["CANNOT BE ROLLED BACK", "the database backup on n3 failed"],
     );
     assert_eq!(observer.observations().starts("n2", 0), starts);
     let output = run_expecting(&cluster, 0, "upgrade status").await;
@@ -160,13 +154,13 @@ async fn irreversible_roll_takes_backups_and_can_be_superseded() {
         );
     }
     let output = run_expecting(&cluster, 3, "rollback").await;
-    assert!(output.contains("past its point of no return"), "{output}");
+    assert_contains(&output, &["past its point of no return"]);
 
     // `--instead` with a wrong URL must not cancel the paused plan.
     let good = publish_release(&cluster, "1.1.1", "none").await;
     let mistyped = good.replace("/1.1.1", "/nope");
     let output = run_expecting(&cluster, 3, &format!("roll {mistyped} --instead")).await;
-    assert!(output.contains("p-1 was not cancelled"), "{output}");
+    assert_contains(&output, &["p-1 was not cancelled"]);
     // The roll of the fixed release is cancelled after two nodes, and then continued.
     run_expecting(
         &cluster,

@@ -14,8 +14,8 @@ use aegis_updates_host::availability::health;
 use aegis_updates_host::availability::health::{HealthCheck, check_node_health, wait_for_healthy};
 use aegis_updates_host::protection::launcher::Helper;
 use aegis_updates_host::protection::preview::DataPreview;
+use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::support::node::{NODE_TIMEOUT, NodeSetup};
-use aegis_updates_testbed::support::release::{Recipe, Release};
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 
 const USER: &str = "admin";
@@ -46,7 +46,7 @@ fn peer(fixture: &NodeSetup) -> Peer {
 }
 
 fn build_release(directory: &std::path::Path) -> Release {
-    Recipe::healthy("1.0.0").build(&directory.join("release"))
+    Recipe::healthy("1.0.0").build_blocking(&directory.join("release"))
 }
 
 /// Waits until `target_peer`'s view of the adapter's node satisfies `predicate`.

@@ -16,6 +16,7 @@ use aegis_updates_core::releases::enclave;
 use aegis_updates_core::releases::manifest::Manifest;
 use aegis_updates_host::binary::FetchConfig;
 use aegis_updates_host::trust::keys::{attest, certify, keygen, signature};
+use aegis_updates_testbed::support::programs::assert_contains;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::SubjectPublicKeyInfoDer;
@@ -134,7 +135,7 @@ async fn builders_of_different_sources_do_not_count_together() {
     assert_eq!(builders.verify(&same, &binary_digest).err(), None);
     let rejection = builders.verify(&[ci, certify_commit("4e5f6a7b").await], &binary_digest);
     let message = rejection.unwrap_err().to_string();
-    assert!(message.contains("for the same source"), "{message}");
+    assert_contains(&message, &["for the same source"]);
 }
 
 /// If one source yields two different binaries, one of them contains something that is not in the
@@ -165,10 +166,7 @@ async fn conflicting_certificates_block_the_release() {
         ..manifest("1.1.0")
     };
     let rejection = fixture.try_sign("repository", &manifest).await.unwrap_err();
-    assert!(
-        rejection.contains("a certificate does not match"),
-        "{rejection}"
-    );
+    assert_contains(&rejection, &["a certificate does not match"]);
 }
 
 /// A signature covers both the payload and its type.
@@ -312,10 +310,7 @@ async fn enclave_attestation_requires_configured_verifier() {
         let rejection = publish_and_verify(&fixture, "1.1.0", certificates)
             .await
             .unwrap_err();
-        assert!(
-            rejection.contains("trusted execution environment"),
-            "{rejection}"
-        );
+        assert_contains(&rejection, &["trusted execution environment"]);
     }
     // An attestation is valid only for the file that it names.
     let binary_digest = binary("1.1.0").digest;

@@ -15,19 +15,19 @@ use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::host_machine::LaunchConfig;
 use aegis_updates_host::binary::{
     Applied, Running as Source, apply_binary, backup_current_binary, prepare,
 };
 use aegis_updates_host::process::{Error, ProcessManager, active_clients, proc};
-use aegis_updates_host::supervisor::{DesiredState, Status, write_allowlist};
+use aegis_updates_host::supervisor::{DesiredState, write_allowlist};
+use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::support::node::{NODE_TIMEOUT, NodeSetup};
-use aegis_updates_testbed::support::release::Recipe;
+use aegis_updates_testbed::support::programs::Mount;
 use aegis_updates_testbed::support::wait::wait_until;
 use tokio::time::Instant;
 
-use crate::test_host::{TestHost, TmpfsMount, kill, manager_with_binary};
+use crate::test_host::{CONFIGURED, TestHost, kill, manager_with_binary, wait_for_supervisor_exit};
 
 #[tokio::test]
 async fn database_outlives_daemon_and_accepts_writes() {
@@ -97,13 +97,7 @@ async fn crash_triggers_restart_and_records_exit_status() {
     let first = host.start().await;
     let killed_at = Instant::now();
     kill(first.identity.pid);
-    let status = host
-        .wait_status("the database has restarted", |status| {
-            status
-                .database
-                .is_some_and(|process| process != first.identity)
-        })
-        .await;
+    let status = host.wait_for_restart(&first).await;
     assert!(
         Instant::now() - killed_at >= Duration::from_millis(500),
         "the restart must wait for the initial backoff"
@@ -158,14 +152,7 @@ async fn supervisor_re_execs_upgraded_binary() {
 
     // The supervisor is still the database's parent, so it learns the exit signal.
     kill(before.identity.pid);
-    let has_restarted = |status: &Status| {
-        status
-            .database
-            .is_some_and(|process| process != before.identity)
-    };
-    let status = host
-        .wait_status("the database runs again", has_restarted)
-        .await;
+    let status = host.wait_for_restart(&before).await;
     let exit = status.last_exit.unwrap();
     assert_eq!(
         (exit.identity, exit.signal),
@@ -189,10 +176,7 @@ async fn stop_is_idempotent_and_keeps_database_down() {
 
     // The database stays down even if the supervisor is killed and restarted.
     kill(status.supervisor_pid);
-    wait_until(NODE_TIMEOUT, "the supervisor is gone", async || {
-        proc::start_ticks(status.supervisor_pid).is_none()
-    })
-    .await;
+    wait_for_supervisor_exit(status.supervisor_pid).await;
     let status = host.manager.ensure_supervisor().await.unwrap();
     assert_eq!(
         (status.desired, status.database),
@@ -200,24 +184,10 @@ async fn stop_is_idempotent_and_keeps_database_down() {
     );
 
     // Starting is idempotent too.
-    let second = host
-        .manager
-        .start(
-            host.installed_digest(),
-            LaunchConfig::Configured { plan: PlanId(1) },
-        )
-        .await
-        .unwrap();
+    let second = host.start_installed().await;
     assert_eq!(host.running().await.digest, host.installed_digest());
     assert_ne!(second, first.identity);
-    let repeated = host
-        .manager
-        .start(
-            host.installed_digest(),
-            LaunchConfig::Configured { plan: PlanId(1) },
-        )
-        .await
-        .unwrap();
+    let repeated = host.start_installed().await;
     assert_eq!(
         repeated, second,
         "a repeated start must return the same process"
@@ -269,10 +239,7 @@ async fn stop_timeout_kills_only_if_configured() {
     kill(status.supervisor_pid);
     host.settings.kill_after_stop_timeout = true;
     host.save_settings();
-    wait_until(NODE_TIMEOUT, "the supervisor is gone", async || {
-        proc::start_ticks(status.supervisor_pid).is_none()
-    })
-    .await;
+    wait_for_supervisor_exit(status.supervisor_pid).await;
     let status = host.manager.ensure_supervisor().await.unwrap();
     assert_eq!(
         status.database,
@@ -295,10 +262,7 @@ async fn database_survives_killed_supervisor() {
     let running = host.start().await;
     let supervisor = host.status().await.supervisor_pid;
     kill(supervisor);
-    wait_until(NODE_TIMEOUT, "the supervisor is gone", async || {
-        proc::start_ticks(supervisor).is_none()
-    })
-    .await;
+    wait_for_supervisor_exit(supervisor).await;
     assert!(
         host.node.put("key", "value").await,
         "writes succeed without the supervisor"
@@ -333,21 +297,9 @@ async fn supervisor_continues_when_state_file_is_unwritable() {
     let blocker = host.settings.data_dir.join(".database.json.writing");
     fs::create_dir(&blocker).unwrap();
     kill(first.identity.pid);
-    let has_restarted = |status: &Status| {
-        status
-            .database
-            .is_some_and(|process| process != first.identity)
-    };
-    host.wait_status("the database has restarted", has_restarted)
-        .await;
+    host.wait_for_restart(&first).await;
     host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
-    host.manager
-        .start(
-            host.installed_digest(),
-            LaunchConfig::Configured { plan: PlanId(1) },
-        )
-        .await
-        .unwrap();
+    host.start_installed().await;
     let running = host.running().await;
     assert_eq!(host.status().await.supervisor_pid, supervisor);
 
@@ -370,7 +322,7 @@ async fn supervisor_continues_when_state_file_is_unwritable() {
 async fn supervisor_starts_database_on_full_disk() {
     let mut host = TestHost::new(&Recipe::healthy("1.0.0"));
     let data_dir = host.settings.data_dir.clone();
-    host.mounted = Some(TmpfsMount::mount(&data_dir, "nr_inodes=2"));
+    host.mounted = Some(Mount::tmpfs(&data_dir, "nr_inodes=2"));
     host.save_settings();
     let manager = host.manager.clone();
     let starting = tokio::spawn(async move { manager.ensure_supervisor().await });
@@ -380,7 +332,7 @@ async fn supervisor_starts_database_on_full_disk() {
         "there is no socket yet"
     );
     // Add inodes. `host.mounted` unmounts the file system, so discard the second guard.
-    std::mem::forget(TmpfsMount::mount(&data_dir, "remount,nr_inodes=100"));
+    std::mem::forget(Mount::tmpfs(&data_dir, "remount,nr_inodes=100"));
     host.wait_status("the supervisor responds on its socket", |status| {
         status.database.is_some()
     })
@@ -403,19 +355,10 @@ async fn adopted_database_is_restarted_after_crash() {
     let running = host.start().await;
     let supervisor = host.status().await.supervisor_pid;
     kill(supervisor);
-    wait_until(NODE_TIMEOUT, "the supervisor is gone", async || {
-        proc::start_ticks(supervisor).is_none()
-    })
-    .await;
+    wait_for_supervisor_exit(supervisor).await;
     host.manager.ensure_supervisor().await.unwrap();
     kill(running.identity.pid);
-    let status = host
-        .wait_status("the database has restarted", |status| {
-            status
-                .database
-                .is_some_and(|process| process != running.identity)
-        })
-        .await;
+    let status = host.wait_for_restart(&running).await;
     let exit = status.last_exit.unwrap();
     assert_eq!(
         (exit.identity, exit.code, exit.signal),
@@ -452,17 +395,14 @@ async fn swap_takes_effect_only_after_restart() {
     host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
     let start_error = host
         .manager
-        .start(old.digest, LaunchConfig::Configured { plan: PlanId(1) })
+        .start(old.digest, CONFIGURED)
         .await
         .unwrap_err();
     assert!(
         matches!(start_error, Error::NotAllowed { .. }),
         "{start_error}"
     );
-    host.manager
-        .start(digest, LaunchConfig::Configured { plan: PlanId(1) })
-        .await
-        .unwrap();
+    host.manager.start(digest, CONFIGURED).await.unwrap();
     assert_eq!(host.running().await.digest, digest);
     host.node.wait_healthy().await;
     assert_eq!(host.node.health().await.unwrap().json()["version"], "1.1.0");

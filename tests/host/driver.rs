@@ -23,6 +23,7 @@ use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
 use aegis_updates_host::storage::files;
 use aegis_updates_host::system::boot_clock;
 use aegis_updates_host::system::boot_clock::BootClock;
+use aegis_updates_testbed::chaos::harness::model_effects::sample_of;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_until;
 use futures_util::future::BoxFuture;
@@ -95,7 +96,7 @@ impl ModelHost {
     }
 
     /// Runs a driver on this host until it is stopped or fails.
-    async fn drive(self: &Arc<Self>, stop: watch::Receiver<bool>) -> Result<(), files::Error> {
+    async fn drive(self: Arc<Self>, stop: watch::Receiver<bool>) -> Result<(), files::Error> {
         let driver = Driver {
             host: Host::new(self.inner().persisted_ledger.clone()),
             effects: self.clone(),
@@ -214,24 +215,7 @@ impl HostEffects for ModelHost {
         probe: &'a HealthProbe,
         _: &'a ReadinessSwitch,
     ) -> BoxFuture<'a, Sample> {
-        let database = probe.database.clone();
-        Box::pin(async move {
-            Sample {
-                healthy: database.healthy,
-                version: database.version,
-                digest: database.digest,
-                ready: ledger.ready,
-                drained: database.drained,
-                safe_to_stop: Ok(()),
-                has_response: false,
-                is_health_unknown: false,
-                replication: None,
-                disk_free_bytes: 1 << 40,
-                generation: ledger.newest_generation,
-                step: ledger.step(),
-                remarks: Default::default(),
-            }
-        })
+        Box::pin(async move { sample_of(ledger, probe, ledger.ready) })
     }
 
     fn renew_drain(&self) -> BoxFuture<'_, Result<(), adapter::Error>> {
@@ -243,10 +227,7 @@ impl HostEffects for ModelHost {
 async fn ledger_records_each_action_for_its_whole_duration() {
     let model = ModelHost::new();
     let (stop, stopped) = watch::channel(false);
-    let driver_task = tokio::spawn({
-        let model = model.clone();
-        async move { model.drive(stopped).await }
-    });
+    let driver_task = tokio::spawn(model.clone().drive(stopped));
     model.request_update();
     let result = timeout(NODE_TIMEOUT, model.cluster.wait_for_result())
         .await
@@ -278,10 +259,7 @@ async fn wrong_probe_port_does_not_drain_database() {
     let model = ModelHost::new();
     (model.inner().passes_health_check, model.inner().wrong_port) = (false, true);
     let (_stop, stopped) = watch::channel(false);
-    tokio::spawn({
-        let model = model.clone();
-        async move { model.drive(stopped).await }
-    });
+    tokio::spawn(model.clone().drive(stopped));
     wait_until(NODE_TIMEOUT, "the database was probed", async || {
         model.inner().probe_count > 2
     })
@@ -305,10 +283,7 @@ async fn slow_probe_of_a_hung_database_is_not_discarded() {
     model.inner().passes_health_check = false;
     model.inner().hangs_after = Some(Duration::from_secs(89));
     let (_stop, stopped) = watch::channel(false);
-    tokio::spawn({
-        let model = model.clone();
-        async move { model.drive(stopped).await }
-    });
+    tokio::spawn(model.clone().drive(stopped));
     sleep(Duration::from_secs(90)).await;
     wait_until(2 * NODE_TIMEOUT, "the node leaves rotation", async || {
         model.switch.current().state == State::Drained
@@ -323,10 +298,7 @@ async fn responding_database_stays_ready_without_visible_process() {
     let model = ModelHost::new();
     model.inner().host.running = None;
     let (_stop, stopped) = watch::channel(false);
-    tokio::spawn({
-        let model = model.clone();
-        async move { model.drive(stopped).await }
-    });
+    tokio::spawn(model.clone().drive(stopped));
     let wait_for_reason = async |reason: &str| {
         wait_until(NODE_TIMEOUT, reason, async || {
             model.switch.current().reason == reason
@@ -352,7 +324,9 @@ async fn ledger_write_failure_skips_action_and_stops_driver() {
         model.inner().disk_full_at = Some(name);
         model.request_update();
         let (_stop, stopped) = watch::channel(false);
-        let outcome = timeout(NODE_TIMEOUT, model.drive(stopped)).await.unwrap();
+        let outcome = timeout(NODE_TIMEOUT, model.clone().drive(stopped))
+            .await
+            .unwrap();
         assert!(outcome.unwrap_err().is_disk_full(), "{name}");
         // Give any action that the driver has already started time to appear.
         sleep(10 * WRITE_DELAY).await;

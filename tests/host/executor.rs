@@ -19,7 +19,6 @@ use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::host_machine::{
     BinarySource, Effect, EffectOutput, Failure, FailureKind, Ledger,
 };
-use aegis_updates_host::adapter::{Adapter, Aegis, RejoinEvidence, aegis};
 use aegis_updates_host::agent::effects::HostEffects;
 use aegis_updates_host::agent::ledger_file::LedgerFile;
 use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
@@ -33,6 +32,7 @@ use aegis_updates_host::system::boot_clock;
 use aegis_updates_host::trust::Keyring;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::own_process::passed_in_own_process;
+use aegis_updates_testbed::support::programs::assert_contains;
 use aegis_updates_testbed::variables::env_number;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -40,6 +40,7 @@ use tokio::net::TcpListener;
 use tokio::time::{Instant, timeout};
 
 use crate::fake_cluster::FakeCluster;
+use crate::test_host::aegis_adapter;
 
 const OLD: &[u8] = b"the old release";
 const NEW: &[u8] = b"the new release";
@@ -82,15 +83,6 @@ impl ExecutorFixture {
             keyring: Keyring::new(create_dir("trust"), &FetchConfig::default()),
         };
         fs::write(paths.install.program(), OLD).unwrap();
-        let settings = aegis::Settings {
-            address: address.to_owned(),
-            node_id: "n1".to_owned(),
-            timeout: Duration::from_secs(60),
-            ca_file: None,
-            tls_name: None,
-            rejoin_evidence: RejoinEvidence::LocalHealth,
-            advertised: Default::default(),
-        };
         let supervisor = Settings::new(
             create_dir("supervisor"),
             paths.install.program().to_owned(),
@@ -98,7 +90,7 @@ impl ExecutorFixture {
         );
         let executor = Executor::new(
             LedgerFile::new(root.path(), root.path()),
-            Arc::new(Adapter::Aegis(Aegis::new(settings, None).unwrap())),
+            aegis_adapter(address, Duration::from_secs(60)),
             Arc::new(BuiltinManager::new(supervisor, 1, Vec::new())),
             Arc::new(cluster),
             paths.clone(),
@@ -322,10 +314,7 @@ async fn database_without_visible_process_is_sampled_as_healthy() {
     let probe = host.executor.probe(false, LONG_TIMEOUT).await;
     assert!(probe.reports_healthy && !probe.database.healthy && probe.process.is_none());
     let process_problem = probe.process_error.clone().unwrap();
-    assert!(
-        process_problem.contains("no process running"),
-        "{process_problem}"
-    );
+    assert_contains(&process_problem, &["no process running"]);
     let ledger = Ledger::new("n1".parse().unwrap());
     let switch = ReadinessSwitch::new(State::Ready, "as before");
     let sample = host.executor.sample(&ledger, &probe, &switch).await;

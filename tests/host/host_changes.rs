@@ -14,7 +14,6 @@ use std::pin::pin;
 use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::host_machine::LaunchConfig;
 use aegis_updates_host::binary::{
     Running as Source, apply_binary, backup_current_binary, prepare, require_writable,
@@ -23,16 +22,16 @@ use aegis_updates_host::installation::marker;
 use aegis_updates_host::process::{ProcessManager, proc};
 use aegis_updates_host::supervisor::{DesiredState, Status, write_allowlist};
 use aegis_updates_host::system::session::Owner;
+use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::own_process::passed_in_own_process;
 use aegis_updates_testbed::support::prerequisites::require_root;
-use aegis_updates_testbed::support::release::Recipe;
-use aegis_updates_testbed::support::wait::wait_until;
+use aegis_updates_testbed::support::programs::Mount;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use rustix::process::Signal;
 use tokio::time::timeout;
 
-use crate::test_host::{TestHost, TmpfsMount, kill};
+use crate::test_host::{CONFIGURED, TestHost, kill, wait_for_supervisor_exit};
 
 #[tokio::test]
 async fn signals_to_supervisor_leave_database_running() {
@@ -44,10 +43,7 @@ async fn signals_to_supervisor_leave_database_running() {
         rustix::process::kill_process(pid, signal).unwrap();
         // The supervisor survives SIGHUP and exits on the other signals.
         if signal != Signal::HUP {
-            wait_until(NODE_TIMEOUT, "the supervisor is gone", async || {
-                proc::start_ticks(supervisor).is_none()
-            })
-            .await;
+            wait_for_supervisor_exit(supervisor).await;
         }
         assert!(host.node.put("key", "value").await, "{signal:?}");
         assert_eq!(host.start().await, running, "{signal:?}");
@@ -66,10 +62,7 @@ async fn foreground_supervisor_stops_database_gracefully() {
     let supervisor = host.status().await.supervisor_pid;
     let pid = rustix::process::Pid::from_raw(supervisor as i32).unwrap();
     rustix::process::kill_process(pid, Signal::TERM).unwrap();
-    wait_until(NODE_TIMEOUT, "the supervisor is gone", async || {
-        proc::start_ticks(supervisor).is_none()
-    })
-    .await;
+    wait_for_supervisor_exit(supervisor).await;
     assert_eq!(
         proc::start_ticks(running.identity.pid),
         None,
@@ -89,14 +82,7 @@ async fn launch_settings_apply_on_update_and_revert_on_rollback() {
         .insert("ADDED".to_owned(), "yes".to_owned());
     host.save_settings();
     kill(old.identity.pid);
-    let has_restarted = |status: &Status| {
-        status
-            .database
-            .is_some_and(|process| process != old.identity)
-    };
-    let status = host
-        .wait_status("the database has restarted", has_restarted)
-        .await;
+    let status = host.wait_for_restart(&old).await;
     assert_eq!(
         added_variable(status.database.unwrap().pid),
         None,
@@ -113,12 +99,7 @@ async fn launch_settings_apply_on_update_and_revert_on_rollback() {
     // `Configured` starts a binary with the current settings. `Previous` uses the settings that
     // this binary last ran with, as a rollback does.
     for (path, digest, launch_config, expected) in [
-        (
-            &release.path,
-            digest,
-            LaunchConfig::Configured { plan: PlanId(1) },
-            Some("yes"),
-        ),
+        (&release.path, digest, CONFIGURED, Some("yes")),
         (
             &backup.path,
             backup.digest,
@@ -131,12 +112,7 @@ async fn launch_settings_apply_on_update_and_revert_on_rollback() {
             LaunchConfig::Previous { plan: None },
             Some("yes"),
         ),
-        (
-            &backup.path,
-            backup.digest,
-            LaunchConfig::Configured { plan: PlanId(1) },
-            Some("yes"),
-        ),
+        (&backup.path, backup.digest, CONFIGURED, Some("yes")),
     ] {
         let prepared_binary = prepare(path, install_path, &digest).await.unwrap();
         apply_binary(&prepared_binary).await.unwrap();
@@ -228,7 +204,7 @@ async fn database_gets_file_limit_and_supplementary_groups() {
 #[ignore = "needs root and permission to mount: cargo xtask test --real"]
 fn read_only_directory_is_not_an_ownership_conflict() {
     let directory = tempfile::tempdir().unwrap();
-    let _mounted = TmpfsMount::mount(directory.path(), "ro");
+    let _mounted = Mount::tmpfs(directory.path(), "ro");
     match marker::claim(&directory.path().join("database"), "c-1") {
         Err(marker::Error::Io(error)) => assert!(error.is_not_writable(), "{error}"),
         other => panic!("{other:?}"),

@@ -6,12 +6,10 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Command;
 use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::host_machine::LaunchConfig;
 use aegis_updates_host::binary::install::running::copy_running_binary;
 use aegis_updates_host::binary::{apply_binary, prepare};
 use aegis_updates_host::installation::install::Install;
@@ -19,23 +17,18 @@ use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::{
     ExternalManager, Pm2, ProcessIdentity, ProcessManager, Systemd, proc, relocation,
 };
+use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
-use aegis_updates_testbed::support::release::Recipe;
+use aegis_updates_testbed::support::programs::run_checked;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 
-use crate::test_host::{TestHost, kill};
+use crate::test_host::{CONFIGURED, TestHost, kill};
 
 /// Environment variable with the path of the `pm2` executable.
 const PM2_ENV: &str = "TESTED_PM2";
 /// Environment variable that passes the test directory to the copy of this binary inside the
 /// systemd namespace.
 const SYSTEMD_DIR_ENV: &str = "HOST_TEST_SYSTEMD";
-
-fn run_checked(command: &mut Command) -> Output {
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{command:?}: {output:?}");
-    output
-}
 
 /// Swaps the binary as a roll does, then kills the database and waits for its manager to restart
 /// it.
@@ -67,18 +60,12 @@ async fn assert_swap_and_crash_recovery(host: &TestHost, manager: &ExternalManag
     // A restarted daemon repeats the stop. It must not send a second signal, which would hit the
     // new process.
     manager.stop(NODE_TIMEOUT, false).await.unwrap();
-    let second = manager
-        .start(digest, LaunchConfig::Configured { plan: PlanId(1) })
-        .await
-        .unwrap();
+    let second = manager.start(digest, CONFIGURED).await.unwrap();
     assert_ne!(first, second);
     host.node.wait_healthy().await;
     let health = host.node.health().await.unwrap().json();
     assert_eq!(health["version"], "1.1.0");
-    let repeated = manager
-        .start(digest, LaunchConfig::Configured { plan: PlanId(1) })
-        .await
-        .unwrap();
+    let repeated = manager.start(digest, CONFIGURED).await.unwrap();
     assert_eq!(
         repeated, second,
         "a repeated start must return the same process"
@@ -295,10 +282,7 @@ async fn below_systemd() {
             let process = ProcessIdentity::from_pid(pid).unwrap();
             let digest = host.installed_digest();
             manager.stop(NODE_TIMEOUT, false).await.unwrap();
-            let next = manager
-                .start(digest, LaunchConfig::Configured { plan: PlanId(1) })
-                .await
-                .unwrap();
+            let next = manager.start(digest, CONFIGURED).await.unwrap();
             assert_ne!(next, process);
         } else {
             assert_swap_and_crash_recovery(&host, &manager).await;

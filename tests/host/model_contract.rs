@@ -8,12 +8,10 @@ use std::sync::Arc;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::host_machine::BinarySource::{self, Backup, Running, Staged};
-use aegis_updates_core::host_machine::{Effect, EffectOutput, LaunchConfig, Process};
+use aegis_updates_core::host_machine::{Effect, EffectOutput, Process};
 use aegis_updates_core::host_model::HostModel;
 use aegis_updates_core::plans::spec::Binary;
-use aegis_updates_host::adapter::{Adapter, Aegis, RejoinEvidence, aegis};
 use aegis_updates_host::agent::effects::HostEffects;
 use aegis_updates_host::agent::ledger_file::LedgerFile;
 use aegis_updates_host::binary::{FetchConfig, find_any_prepared};
@@ -23,15 +21,15 @@ use aegis_updates_host::process::lock::ExecutorLock;
 use aegis_updates_host::supervisor::DesiredState;
 use aegis_updates_host::system::boot_clock;
 use aegis_updates_host::trust::Keyring;
+use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::simulation::random::Random;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
-use aegis_updates_testbed::support::release::{Recipe, Release};
 use aegis_updates_testbed::variables::env_number;
 
 use self::Step::*;
 use self::Version::{New, Old};
 use crate::fake_cluster::FakeCluster;
-use crate::test_host::TestHost;
+use crate::test_host::{CONFIGURED, TestHost, aegis_adapter};
 
 const TIMEOUT: Millis = Millis::seconds(20);
 
@@ -308,7 +306,7 @@ impl RealHost {
             Start(version) => Effect::Start {
                 steps_aside: false,
                 digest: self.digest(version),
-                launch_config: LaunchConfig::Configured { plan: PlanId(1) },
+                launch_config: CONFIGURED,
                 copy: None,
                 restore: None,
                 timeout,
@@ -372,15 +370,6 @@ fn stored_digests(directory: &Path) -> BTreeSet<Digest> {
 /// selects its lock file, because the executor that it replaces still holds a lock.
 fn executor(host: &TestHost, number: usize) -> Executor {
     let root = host.root.path();
-    let settings = aegis::Settings {
-        address: host.node.port.address(),
-        node_id: host.node.id.clone(),
-        timeout: NODE_TIMEOUT,
-        ca_file: None,
-        tls_name: None,
-        rejoin_evidence: RejoinEvidence::LocalHealth,
-        advertised: Default::default(),
-    };
     let paths = HostPaths {
         install: host.settings.install(),
         artifacts: root.join("artifacts"),
@@ -397,7 +386,7 @@ fn executor(host: &TestHost, number: usize) -> Executor {
     };
     Executor::new(
         LedgerFile::new(root, root),
-        Arc::new(Adapter::Aegis(Aegis::new(settings, None).unwrap())),
+        aegis_adapter(&host.node.port.address(), NODE_TIMEOUT),
         host.manager.clone(),
         Arc::new(FakeCluster::new()),
         paths,

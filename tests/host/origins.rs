@@ -17,6 +17,7 @@ use aegis_updates_server::http::transport::certificate::Certificate;
 use aegis_updates_testbed::support::origin::{Mode, Origin};
 use aegis_updates_testbed::support::paced_clock::pace_clock;
 use aegis_updates_testbed::support::ports::lease;
+use aegis_updates_testbed::support::programs::assert_contains;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::time::Instant;
@@ -275,10 +276,7 @@ async fn download_uses_proxy_and_private_ca() {
     assert!(text.contains(&expected) && !retryable, "{text}");
     proxy.serve("server", Vec::new(), Mode::Status(407));
     let (text, _) = fetch_error(&allowed, &proxy_config, url).await;
-    assert!(
-        text.contains("returned HTTP status 407") && text.contains("origins.proxy"),
-        "{text}"
-    );
+    assert_contains(&text, &["returned HTTP status 407", "origins.proxy"]);
     assert!(!text.contains("horse"), "{text}");
 
     // A certificate from a private CA, or a self-signed one, is trusted only through `ca_file`.
@@ -304,10 +302,7 @@ async fn download_uses_proxy_and_private_ca() {
     }
     let missing = trusting(&directory.path().join("absent.pem"));
     let (text, _) = fetch_error(&allowed, &missing, "https://127.0.0.1:1/a").await;
-    assert!(
-        text.contains(" `origins.ca_file`: ") && text.contains("absent.pem"),
-        "{text}"
-    );
+    assert_contains(&text, &[" `origins.ca_file`: ", "absent.pem"]);
 }
 
 #[tokio::test(start_paused = true)]

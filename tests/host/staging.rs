@@ -7,7 +7,7 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_host::binary::probe::Probe;
 use aegis_updates_host::binary::{Error, stage_binary};
 use aegis_updates_host::process::lock::ExecutorLock;
-use aegis_updates_testbed::support::release::Recipe;
+use aegis_updates_testbed::releases::Recipe;
 
 fn help_probe() -> Probe {
     Probe::new(vec!["--help".to_owned()])
@@ -16,7 +16,7 @@ fn help_probe() -> Probe {
 #[tokio::test]
 async fn valid_release_is_staged_and_probed() {
     let directory = tempfile::tempdir().unwrap();
-    let release = Recipe::healthy("1.1.0").build(&directory.path().join("release"));
+    let release = Recipe::healthy("1.1.0").build_blocking(&directory.path().join("release"));
     let digest: Digest = release.sha256.parse().unwrap();
     let staged = stage_binary(&release.path, &digest).await.unwrap();
     let lock = ExecutorLock::try_acquire(&directory.path().join("executor.lock")).unwrap();
@@ -26,7 +26,7 @@ async fn valid_release_is_staged_and_probed() {
 #[tokio::test]
 async fn staging_rejects_truncated_and_wrong_architecture_binaries() {
     let directory = tempfile::tempdir().unwrap();
-    let release = Recipe::healthy("1.1.0").build(&directory.path().join("release"));
+    let release = Recipe::healthy("1.1.0").build_blocking(&directory.path().join("release"));
     let whole = fs::read(&release.path).unwrap();
     let path = directory.path().join("artifact");
 
@@ -57,7 +57,7 @@ async fn staging_rejects_truncated_and_wrong_architecture_binaries() {
 #[tokio::test]
 async fn crashing_binary_fails_the_probe() {
     let directory = tempfile::tempdir().unwrap();
-    let release = Recipe::healthy("1.1.0").build(&directory.path().join("release"));
+    let release = Recipe::healthy("1.1.0").build_blocking(&directory.path().join("release"));
     let mut broken = fs::read(&release.path).unwrap();
     // Point the ELF entry point at an unmapped address. The file stays complete but cannot run.
     broken[24..32].copy_from_slice(&0x7fff_ffff_f000_u64.to_le_bytes());

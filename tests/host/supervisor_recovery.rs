@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use aegis_updates_core::fleet::observation::{Notice, Report};
 use aegis_updates_core::host_machine::{Host as Machine, Ledger};
-use aegis_updates_host::adapter::{Adapter, Aegis, RejoinEvidence, aegis};
 use aegis_updates_host::agent::driver::Driver;
 use aegis_updates_host::agent::ledger_file::LedgerFile;
 use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
@@ -14,26 +13,17 @@ use aegis_updates_host::executor::{Executor, HostPaths};
 use aegis_updates_host::process::lock::ExecutorLock;
 use aegis_updates_host::system::boot_clock::BootClock;
 use aegis_updates_host::trust::Keyring;
+use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
-use aegis_updates_testbed::support::release::Recipe;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::fake_cluster::FakeCluster;
-use crate::test_host::{TestHost, kill};
+use crate::test_host::{TestHost, aegis_adapter, kill};
 
 fn driver(host: &TestHost, cluster: &Arc<FakeCluster>) -> Driver {
     let root = host.root.path();
-    let settings = aegis::Settings {
-        address: host.node.port.address(),
-        node_id: host.node.id.clone(),
-        timeout: NODE_TIMEOUT,
-        ca_file: None,
-        tls_name: None,
-        rejoin_evidence: RejoinEvidence::LocalHealth,
-        advertised: Default::default(),
-    };
     let paths = HostPaths {
         install: host.settings.install(),
         artifacts: root.to_owned(),
@@ -44,7 +34,7 @@ fn driver(host: &TestHost, cluster: &Arc<FakeCluster>) -> Driver {
     };
     let effects = Executor::new(
         LedgerFile::new(root, &host.settings.data_dir),
-        Arc::new(Adapter::Aegis(Aegis::new(settings, None).unwrap())),
+        aegis_adapter(&host.node.port.address(), NODE_TIMEOUT),
         host.manager.clone(),
         cluster.clone(),
         paths,

@@ -13,12 +13,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_host::process::RunningProcess;
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::host_machine::LaunchConfig;
+use aegis_updates_host::adapter::{Adapter, Aegis, RejoinEvidence, aegis};
+use aegis_updates_host::process::{ProcessIdentity, ProcessManager, RunningProcess, proc};
 use aegis_updates_host::storage::digests::DigestCache;
 use aegis_updates_host::supervisor::{self, BuiltinManager};
 use aegis_updates_host::supervisor::{Settings, Status};
+use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::support::node::{NODE_TIMEOUT, NodeSetup};
-use aegis_updates_testbed::support::release::{Recipe, Release};
+use aegis_updates_testbed::support::programs::Mount;
 use aegis_updates_testbed::support::wait::wait_until;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -27,10 +31,13 @@ const SUPERVISOR_ENV: &str = "HOST_TEST_SUPERVISOR";
 /// Environment variable that passes `PORT:SETTINGS_PATH` to a daemon process.
 const DAEMON_ENV: &str = "HOST_TEST_DAEMON";
 
+/// Starts a database with the configured settings, for the first plan.
+pub const CONFIGURED: LaunchConfig = LaunchConfig::Configured { plan: PlanId(1) };
+
 pub struct TestHost {
     /// A file system that the test has mounted, if any. Declared first, so that it is unmounted
     /// after the processes are killed and before the directory is removed.
-    pub mounted: Option<TmpfsMount>,
+    pub mounted: Option<Mount>,
     pub root: tempfile::TempDir,
     /// The database's port, data directory and environment, with helpers to query it.
     pub node: NodeSetup,
@@ -48,7 +55,7 @@ impl TestHost {
         let data_dir = root.path().join("updater");
         fs::create_dir(&data_dir).unwrap();
         let install_path = root.path().join("database");
-        release.build(&install_path);
+        release.build_blocking(&install_path);
         let mut settings = Settings::new(data_dir, install_path, node.arguments());
         for (name, value) in &node.environment {
             settings
@@ -75,7 +82,7 @@ impl TestHost {
     }
 
     pub fn build_release(&self, recipe: &Recipe, name: &str) -> Release {
-        recipe.build(&self.root.path().join(name))
+        recipe.build_blocking(&self.root.path().join(name))
     }
 
     /// Starts the supervisor if necessary, and waits until the database is healthy.
@@ -108,6 +115,18 @@ impl TestHost {
         })
         .await;
         self.status().await
+    }
+
+    /// Waits until another process has replaced `previous`.
+    pub async fn wait_for_restart(&self, previous: &RunningProcess) -> Status {
+        let is_new = |status: &Status| status.database.is_some_and(|it| it != previous.identity);
+        self.wait_status("the database has restarted", is_new).await
+    }
+
+    /// Starts the installed binary, as a plan does after its stop.
+    pub async fn start_installed(&self) -> ProcessIdentity {
+        let digest = self.installed_digest();
+        self.manager.start(digest, CONFIGURED).await.unwrap()
     }
 
     pub fn installed_digest(&self) -> Digest {
@@ -148,31 +167,6 @@ impl Drop for TestHost {
     }
 }
 
-/// A tmpfs mount that is unmounted on drop.
-pub struct TmpfsMount(PathBuf);
-
-impl TmpfsMount {
-    /// Mounts or remounts a tmpfs. Panics if mounting is not permitted.
-    pub fn mount(path: &Path, options: &str) -> Self {
-        let mut mount = std::process::Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", options, "tmpfs"]);
-        let mounted = mount.arg(path).output().unwrap();
-        assert!(
-            mounted.status.success(),
-            "this test needs root and permission to mount: {mounted:?}"
-        );
-        Self(path.to_owned())
-    }
-}
-
-impl Drop for TmpfsMount {
-    fn drop(&mut self) {
-        // Unmount lazily, so that nothing stays mounted after a panic.
-        let mut umount = std::process::Command::new("umount");
-        let _ = umount.arg("-l").arg(&self.0).output();
-    }
-}
-
 /// Sends SIGKILL to a process. Does nothing if it has already exited.
 pub fn kill(pid: u32) {
     let pid = Pid::from_raw(pid as i32).expect("a pid is positive");
@@ -188,6 +182,25 @@ fn query_status(data_dir: &Path) -> Option<Status> {
     BufReader::new(stream).read_line(&mut line).ok()?;
     let reply: supervisor::Reply = serde_json::from_str(&line).ok()?;
     Some(reply.status)
+}
+
+pub async fn wait_for_supervisor_exit(pid: u32) {
+    let is_gone = async || proc::start_ticks(pid).is_none();
+    wait_until(NODE_TIMEOUT, "the supervisor is gone", is_gone).await;
+}
+
+/// Returns an adapter for the node `n1`, without TLS or a login.
+pub fn aegis_adapter(address: &str, timeout: Duration) -> Arc<Adapter> {
+    let settings = aegis::Settings {
+        address: address.to_owned(),
+        node_id: "n1".to_owned(),
+        timeout,
+        ca_file: None,
+        tls_name: None,
+        rejoin_evidence: RejoinEvidence::LocalHealth,
+        advertised: None,
+    };
+    Arc::new(Adapter::Aegis(Aegis::new(settings, None).unwrap()))
 }
 
 fn settings_path(data_dir: &Path) -> PathBuf {

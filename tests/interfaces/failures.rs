@@ -5,7 +5,7 @@
 //! `tests/e2e/failure_classes.rs` covers the failures of a host or of a later step.
 
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_testbed::support::release::Recipe;
+use aegis_updates_testbed::releases::Recipe;
 
 use crate::host::{Host, documents};
 use crate::manifest::Manifest;
@@ -48,7 +48,7 @@ pub fn manifest() -> Manifest {
     record("file not found", &text_file);
     host.write("1.0.1", "text");
     record("not an executable", &text_file);
-    Recipe::healthy("1.0.2").build(&host.path("1.0.2"));
+    Recipe::healthy("1.0.2").build_blocking(&host.path("1.0.2"));
     record(
         "wrong digest",
         &host.roll_arguments("1.0.2", &"0".repeat(64)),
@@ -57,7 +57,7 @@ pub fn manifest() -> Manifest {
     for (minor, case) in (1..).zip(FAULTY_RELEASES) {
         let version = format!("1.{minor}.0");
         let (fault, flags) = case.split_at(case.find(' ').unwrap_or(case.len()));
-        let release = Recipe::faulty(&version, fault).build(&host.path(&version));
+        let release = Recipe::faulty(&version, fault).build_blocking(&host.path(&version));
         record(
             case,
             &(host.roll_arguments(&version, &release.sha256) + flags),

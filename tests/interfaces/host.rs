@@ -9,9 +9,9 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::support::daemon;
 use aegis_updates_testbed::support::ports::{Port, lease};
-use aegis_updates_testbed::support::release::Recipe;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -60,7 +60,7 @@ impl Host {
         host.write("api.pem", &tls.cert.pem());
         host.write("api.key", &tls.signing_key.serialize_pem());
         host.write("config.toml", &host.config(name));
-        Recipe::healthy("1.0.0").build(&host.path("database"));
+        Recipe::healthy("1.0.0").build_blocking(&host.path("database"));
         host
     }
 
@@ -129,7 +129,7 @@ impl Host {
 
     /// Builds a release of the database. Returns the arguments that roll it out quickly.
     pub fn release(&self, version: &str) -> String {
-        let release = Recipe::healthy(version).build(&self.path(version));
+        let release = Recipe::healthy(version).build_blocking(&self.path(version));
         self.roll_arguments(version, &release.sha256)
     }
 

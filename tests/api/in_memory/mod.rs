@@ -127,6 +127,11 @@ impl TestServer {
         }
     }
 
+    /// Sends a GET request as an administrator.
+    async fn get(&self, path: &str) -> TestResponse {
+        self.send_as_admin("GET", path, &json!({})).await
+    }
+
     async fn send_as_admin(&self, method: &str, path: &str, body: &Value) -> TestResponse {
         self.send(Some(Role::Admin), method, path, &body.to_string())
             .await
@@ -201,14 +206,14 @@ async fn orchestrator_api_response_shapes() {
     ] {
         assert!(!plan[field].is_null(), "{field}");
     }
-    let response = server.send_as_admin("GET", "/status/p-1", &json!({})).await;
+    let response = server.get("/status/p-1").await;
     assert_eq!(
         (&response.body["plan"]["id"], &response.headers["etag"]),
         (&json!("p-1"), &"\"1\"".parse().expect("a value"))
     );
-    let history = server.send_as_admin("GET", "/history", &json!({})).await;
+    let history = server.get("/history").await;
     assert_eq!(history.body["plans"].as_array().map(Vec::len), Some(1));
-    let version = server.send_as_admin("GET", "/version", &json!({})).await;
+    let version = server.get("/version").await;
     assert_eq!(version.body["nodes"][0]["node_id"], json!("node-1"));
     assert!(version.headers.contains_key("x-request-id"));
 }
@@ -235,7 +240,7 @@ async fn plan_normalizes_input_and_redacts_url_query() {
         )
     );
     for path in ["/plans", "/status/p-1", "/nodes", "/journal"] {
-        let response = server.send_as_admin("GET", path, &json!({})).await;
+        let response = server.get(path).await;
         assert!(!response.body.to_string().contains("hunter2"), "{path}");
     }
 }
@@ -245,7 +250,7 @@ async fn plan_suggests_only_valid_next_commands() {
     let server = TestServer::new();
     server.send_as_admin("POST", "/plan", &plan_body()).await;
     let suggested_commands = async || {
-        let response = server.send_as_admin("GET", "/status/p-1", &json!({})).await;
+        let response = server.get("/status/p-1").await;
         response.body["plan"]["next"].clone()
     };
     assert_eq!(
@@ -315,9 +320,7 @@ async fn without_leader_writes_fail_and_local_reads_work() {
             (503, &json!(code))
         );
         assert!(response.headers.contains_key("retry-after"));
-        let local = server
-            .send_as_admin("GET", "/nodes?consistency=local", &json!({}))
-            .await;
+        let local = server.get("/nodes?consistency=local").await;
         // `InMemoryService` reports a fixed staleness.
         assert_eq!(
             (local.status.as_u16(), &local.body["stale_ms"]),
@@ -349,9 +352,7 @@ async fn committed_token_is_returned_despite_quorum_loss() {
     let body = json!({ "id": "made", "role": "viewer" });
     let created = server.send_as_admin("POST", "/tokens", &body).await;
     assert_eq!(created.status, 201, "{}", created.body);
-    let local = server
-        .send_as_admin("GET", "/tokens?consistency=local", &json!({}))
-        .await;
+    let local = server.get("/tokens?consistency=local").await;
     let local = local.body["tokens"].to_string();
     assert!(local.contains("\"made\""), "{local}");
 }

@@ -98,7 +98,7 @@ async fn plan_matches_schema_for_every_node_status() {
     let mut seen = BTreeSet::new();
     for status in node_statuses() {
         server.service.set_node_statuses(&status);
-        let response = server.send_as_admin("GET", "/plans/p-1", &json!({})).await;
+        let response = server.get("/plans/p-1").await;
         if let Err(error) = validator.validate(schema, &response.body, "p-1") {
             panic!("{status:?}: {error}");
         }

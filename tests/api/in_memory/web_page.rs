@@ -284,7 +284,7 @@ async fn clients_can_use_cache_keys_named_like_routes() {
         let path = format!("/cache/{}", aegis_updates_api::cache::encode_key(key));
         let value = json!({ "value": "YWJj", "epoch": 1 });
         server.send_as_admin("PUT", &path, &value).await;
-        let body = server.send_as_admin("GET", &path, &json!({})).await.body;
+        let body = server.get(&path).await.body;
         assert_eq!(body["key"], key);
         assert_eq!(body["value"], "YWJj");
     }

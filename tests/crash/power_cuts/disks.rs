@@ -9,6 +9,7 @@ use std::time::Duration;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::cluster::cleanup::{kill_processes_under, processes_under};
 use aegis_updates_testbed::support::prerequisites::{require_program, require_root};
+use aegis_updates_testbed::support::programs::run_checked;
 use aegis_updates_testbed::support::wait::wait_until;
 
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -131,10 +132,5 @@ pub fn path_str(path: &Path) -> &str {
 
 /// Runs a program, and panics if it fails.
 pub fn run(program: &str, arguments: &[&str]) {
-    let output = Command::new(program).args(arguments).output().unwrap();
-    assert!(
-        output.status.success(),
-        "{program} {arguments:?}: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    run_checked(Command::new(program).args(arguments));
 }

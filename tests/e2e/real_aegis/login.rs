@@ -12,6 +12,7 @@ use std::process::Stdio;
 
 use aegis_updates_testbed::ports::Port;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::programs::assert_contains;
 use aegis_updates_testbed::support::wait::wait_until;
 use axum::routing::{get, post};
 use axum::{Json, Router};
@@ -287,7 +288,7 @@ async fn changed_password_fails_doctor_until_its_advice_is_followed() {
     database.assert_login_is_stored(PASSWORD).await;
     database.change_password().await;
     let problem = login_problem(&database.config()).await.unwrap();
-    assert!(problem.contains("refused"), "{problem}");
+    assert_contains(&problem, &["refused"]);
     let dialogue = [("User name", "admin"), ("Password: ", CHANGED_PASSWORD)];
     database
         .run_in_terminal(suggested_command(&problem), &dialogue)
@@ -333,10 +334,7 @@ async fn database_without_users_needs_no_login() {
     );
     fs::write(database.config(), config.replace("[database]", &key)).unwrap();
     let problem = login_problem(&database.config()).await.unwrap();
-    assert!(
-        problem.contains("Remove database.credentials_file"),
-        "{problem}"
-    );
+    assert_contains(&problem, &["Remove database.credentials_file"]);
 }
 
 /// Runs `doctor` with a configured login against a healthy stub that also has these routes.

@@ -2,11 +2,12 @@
 //! syncs, a read-only data directory, and clock jumps.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use aegis_updates_testbed::support::prerequisites::{require_program, require_root};
+use aegis_updates_testbed::support::programs::Mount;
 use aegis_updates_testbed::support::strace::Strace;
 use tokio::time::sleep;
 
@@ -48,32 +49,22 @@ pub async fn stall_syncs(test_cluster: &FaultCluster, name: &str) {
     strace.detach().await;
 }
 
-/// A read-only bind mount of a directory over itself. Dropping it unmounts it.
-struct ReadOnlyMount(PathBuf);
-
-impl ReadOnlyMount {
-    /// Retries, because the read-only remount fails if a file was opened for writing after the bind
-    /// mount.
-    fn mount(directory: &Path) -> Result<Self, String> {
-        let path = directory.to_str().unwrap();
-        let mut tries = 0;
-        loop {
-            mount(&["--bind", path, path])?;
-            let guard = Self(directory.to_owned());
-            tries += 1;
-            match mount(&["-o", "remount,ro,bind", path]) {
-                Ok(()) => return Ok(guard),
-                Err(why) if tries == MOUNT_TRIES_MAX => return Err(why),
-                Err(_) => {}
-            }
+/// Mounts a directory over itself, read-only.
+///
+/// Retries, because the read-only remount fails if a file was opened for writing after the bind
+/// mount.
+fn mount_read_only(directory: &Path) -> Result<Mount, String> {
+    let path = directory.to_str().unwrap();
+    let mut tries = 0;
+    loop {
+        mount(&["--bind", path, path])?;
+        let guard = Mount(directory.to_owned());
+        tries += 1;
+        match mount(&["-o", "remount,ro,bind", path]) {
+            Ok(()) => return Ok(guard),
+            Err(why) if tries == MOUNT_TRIES_MAX => return Err(why),
+            Err(_) => {}
         }
-    }
-}
-
-impl Drop for ReadOnlyMount {
-    fn drop(&mut self) {
-        // Unmount lazily, so that files opened through the mount stay open.
-        let _ = Command::new("umount").arg("-l").arg(&self.0).status();
     }
 }
 
@@ -97,7 +88,7 @@ pub async fn make_read_only(test_cluster: &mut FaultCluster, name: &str) -> Resu
         .unwrap()
         .directory
         .join("updater");
-    let guard = ReadOnlyMount::mount(&data)?;
+    let guard = mount_read_only(&data)?;
     sleep(READ_ONLY_TIME).await;
     drop(guard);
     test_cluster.restart_exited().await;

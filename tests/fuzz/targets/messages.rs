@@ -17,6 +17,7 @@ use aegis_updates_server::control::peers::wire::{
     PreviewResponse, RotateCaRequest, SampleRequest, SampleResponse, SubmitRequest, SubmitResponse,
     decode, encode,
 };
+use aegis_updates_testbed::chaos::harness::helpers::healthy_sample;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -149,19 +150,9 @@ fn peer_seeds() -> Vec<Vec<u8>> {
     // Add a health sample, a join request and a certificate request, which the log entries do not
     // provide.
     let sample = Sample {
-        healthy: true,
         version: Some("1.0.0".to_owned()),
         digest: Some(Digest::of(b"old")),
-        ready: true,
-        drained: false,
-        safe_to_stop: Ok(()),
-        has_response: false,
-        is_health_unknown: false,
-        replication: None,
-        disk_free_bytes: 1 << 40,
-        generation: Default::default(),
-        step: None,
-        remarks: Default::default(),
+        ..healthy_sample()
     };
     let node = "node-1".parse().expect("invalid node name");
     seeds.push(tag_message(

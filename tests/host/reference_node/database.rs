@@ -9,16 +9,17 @@
 use std::fs;
 use std::process::Stdio;
 
+use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::support::http;
 use aegis_updates_testbed::support::node::{NODE_TIMEOUT, NodeSetup};
-use aegis_updates_testbed::support::release::{Recipe, Release, digest_of, reference_node};
+use aegis_updates_testbed::support::release::{digest_of, reference_node};
 use aegis_updates_testbed::support::wait::wait_until;
 use rustix::process::Signal;
 use serde_json::json;
 use tempfile::TempDir;
 
 fn good_release(root: &TempDir) -> Release {
-    Recipe::healthy("1.0.0").build(&root.path().join("sound"))
+    Recipe::healthy("1.0.0").build_blocking(&root.path().join("sound"))
 }
 
 #[tokio::test]
@@ -138,12 +139,12 @@ async fn torn_tail_is_truncated_and_corruption_is_rejected() {
 #[tokio::test]
 async fn trailer_determines_release_digest_and_version() {
     let root = TempDir::new().unwrap();
-    let one = Recipe::healthy("1.1.0").build(&root.path().join("one"));
+    let one = Recipe::healthy("1.1.0").build_blocking(&root.path().join("one"));
     let other = Recipe {
         salt: "other",
         ..Recipe::healthy("1.1.0")
     }
-    .build(&root.path().join("other"));
+    .build_blocking(&root.path().join("other"));
     assert_ne!(
         one.sha256, other.sha256,
         "a different salt must change the digest"
@@ -413,7 +414,8 @@ async fn port_and_data_directory_are_exclusive() {
 #[tokio::test]
 async fn shutdown_finishes_in_flight_request() {
     let root = TempDir::new().unwrap();
-    let release = Recipe::faulty("1.0.0", "slow-health=700").build(&root.path().join("slow"));
+    let release =
+        Recipe::faulty("1.0.0", "slow-health=700").build_blocking(&root.path().join("slow"));
     let setup = NodeSetup::new(root.path(), "n1");
     let mut node = setup.start_healthy(&release.path).await;
     let address = setup.port.address();

@@ -8,8 +8,8 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use aegis_updates_testbed::support::node::{NODE_TIMEOUT, NodeSetup};
-use aegis_updates_testbed::support::release::{Recipe, Release};
+use aegis_updates_testbed::releases::{Recipe, Release};
+use aegis_updates_testbed::support::node::{NODE_TIMEOUT, Node, NodeSetup};
 use aegis_updates_testbed::support::wait::wait_until;
 use rustix::process::Signal;
 use serde_json::json;
@@ -31,8 +31,12 @@ impl NodeFixture {
         Self { root, setup }
     }
 
+    async fn start_healthy(&self, fault: &str) -> Node<'_> {
+        self.setup.start_healthy(&self.release(fault).path).await
+    }
+
     fn release(&self, fault: &str) -> Release {
-        Recipe::faulty("1.1.0", fault).build(&self.root.path().join("release"))
+        Recipe::faulty("1.1.0", fault).build_blocking(&self.root.path().join("release"))
     }
 
     /// Returns the HTTP status of the health endpoint, or `None` if it does not respond.
@@ -89,10 +93,7 @@ async fn exit_after_delay() {
 #[tokio::test]
 async fn unhealthy_after_delay() {
     let fixture = NodeFixture::new();
-    let mut node = fixture
-        .setup
-        .start_healthy(&fixture.release("unhealthy-after=3600000").path)
-        .await;
+    let mut node = fixture.start_healthy("unhealthy-after=3600000").await;
     fixture.setup.set_fault("unhealthy-after=1500").await;
     wait_until(NODE_TIMEOUT, "the node becomes unhealthy", || async {
         fixture.health_status().await == Some(503)
@@ -109,10 +110,7 @@ async fn unhealthy_after_delay() {
 #[tokio::test]
 async fn wrong_version() {
     let fixture = NodeFixture::new();
-    let node = fixture
-        .setup
-        .start_healthy(&fixture.release("wrong-version=9.9.9").path)
-        .await;
+    let node = fixture.start_healthy("wrong-version=9.9.9").await;
     assert_eq!(
         fixture.setup.health().await.unwrap().json()["version"],
         "9.9.9"
@@ -123,10 +121,7 @@ async fn wrong_version() {
 #[tokio::test]
 async fn ignore_term() {
     let fixture = NodeFixture::new();
-    let mut node = fixture
-        .setup
-        .start_healthy(&fixture.release("ignore-term").path)
-        .await;
+    let mut node = fixture.start_healthy("ignore-term").await;
     node.signal(Signal::TERM);
     wait_until(NODE_TIMEOUT, "the node logs the ignored signal", || async {
         fixture.setup.log_text().contains("ignoring a stop")
@@ -143,10 +138,7 @@ async fn ignore_term() {
 #[tokio::test]
 async fn keep_port() {
     let fixture = NodeFixture::new();
-    let node = fixture
-        .setup
-        .start_healthy(&fixture.release("keep-port=1500").path)
-        .await;
+    let node = fixture.start_healthy("keep-port=1500").await;
     let started = Instant::now();
     node.stop().await;
     let bind = || TcpListener::bind(("127.0.0.1", fixture.setup.port.number));
@@ -163,10 +155,7 @@ async fn keep_port() {
 #[tokio::test]
 async fn slow_stop() {
     let fixture = NodeFixture::new();
-    let mut node = fixture
-        .setup
-        .start_healthy(&fixture.release("slow-stop=1000").path)
-        .await;
+    let mut node = fixture.start_healthy("slow-stop=1000").await;
     let started = Instant::now();
     node.signal(Signal::TERM);
     assert_eq!(node.wait_for_exit(NODE_TIMEOUT).await, Some(Ok(0)));
@@ -210,10 +199,7 @@ async fn garbage_health() {
 #[tokio::test]
 async fn flapping_health() {
     let fixture = NodeFixture::new();
-    let node = fixture
-        .setup
-        .start_healthy(&fixture.release("flapping=150").path)
-        .await;
+    let node = fixture.start_healthy("flapping=150").await;
     for status in [503, 200, 503, 200] {
         wait_until(
             NODE_TIMEOUT,
@@ -228,10 +214,7 @@ async fn flapping_health() {
 #[tokio::test]
 async fn lying_health() {
     let fixture = NodeFixture::new();
-    let node = fixture
-        .setup
-        .start_healthy(&fixture.release("lying-health").path)
-        .await;
+    let node = fixture.start_healthy("lying-health").await;
     assert!(!fixture.setup.put("key", "value").await, "writes fail");
     assert!(
         fixture.setup.is_healthy().await,
@@ -244,10 +227,7 @@ async fn lying_health() {
 #[tokio::test]
 async fn slow_health() {
     let fixture = NodeFixture::new();
-    let node = fixture
-        .setup
-        .start_healthy(&fixture.release("slow-health=600").path)
-        .await;
+    let node = fixture.start_healthy("slow-health=600").await;
     let started = Instant::now();
     assert_eq!(fixture.health_status().await, Some(200));
     assert!(started.elapsed() >= Duration::from_millis(600));
@@ -258,7 +238,7 @@ async fn slow_health() {
 #[tokio::test]
 async fn old_release_rejects_changed_format() {
     let fixture = NodeFixture::new();
-    let old = Recipe::healthy("1.0.0").build(&fixture.root.path().join("old"));
+    let old = Recipe::healthy("1.0.0").build_blocking(&fixture.root.path().join("old"));
     let new = fixture.release("changes-format");
     let node = fixture.setup.start_healthy(&old.path).await;
     assert!(fixture.setup.put("key", "value").await);
@@ -283,10 +263,10 @@ async fn old_release_rejects_changed_format() {
 async fn fault_can_target_one_node() {
     let root = TempDir::new().unwrap();
     let release = Recipe {
-        only_nodes: &["n2"],
+        only_nodes: vec!["n2".to_owned()],
         ..Recipe::faulty("1.2.0", "never-healthy")
     }
-    .build(&root.path().join("release"));
+    .build_blocking(&root.path().join("release"));
     let unaffected = NodeSetup::new(root.path(), "n1");
     let faulty = NodeSetup::new(root.path(), "n2");
     let first = unaffected.start_healthy(&release.path).await;
@@ -307,7 +287,7 @@ async fn fault_can_begin_at_a_later_start() {
         from_start: 2,
         ..Recipe::faulty("1.2.0", "never-healthy")
     }
-    .build(&fixture.root.path().join("release"));
+    .build_blocking(&fixture.root.path().join("release"));
     fixture
         .setup
         .start_healthy(&release.path)
@@ -330,10 +310,7 @@ async fn environment_overrides_trailer() {
         .setup
         .environment
         .push(("REFERENCE_FAULT", "wrong-version=7.0.0".to_owned()));
-    let node = fixture
-        .setup
-        .start_healthy(&fixture.release("never-healthy").path)
-        .await;
+    let node = fixture.start_healthy("never-healthy").await;
     assert_eq!(
         fixture.setup.health().await.unwrap().json()["version"],
         "7.0.0"
@@ -344,10 +321,7 @@ async fn environment_overrides_trailer() {
 #[tokio::test]
 async fn fault_can_be_changed_at_runtime() {
     let fixture = NodeFixture::new();
-    let node = fixture
-        .setup
-        .start_healthy(&fixture.release("none").path)
-        .await;
+    let node = fixture.start_healthy("none").await;
     fixture.setup.set_fault("never-healthy").await;
     assert_eq!(fixture.health_status().await, Some(503));
     fixture.setup.set_fault("lying-health").await;

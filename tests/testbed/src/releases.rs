@@ -11,6 +11,8 @@ use tokio::process::Command;
 
 use super::error::Error;
 use super::process;
+use crate::support::programs::run_checked;
+use crate::support::release::reference_node;
 
 /// A database binary with its version and digest.
 #[derive(Debug, Clone)]
@@ -30,6 +32,10 @@ pub struct Recipe {
     pub fault: Option<String>,
     /// The nodes on which the fault is active. Empty means all nodes.
     pub only_nodes: Vec<String>,
+    /// Arbitrary text that gives otherwise identical releases different digests.
+    pub salt: &'static str,
+    /// The first start of a node at which the fault is active. Both 0 and 1 mean every start.
+    pub from_start: u64,
 }
 
 impl Release {
@@ -74,15 +80,26 @@ impl Recipe {
 
     /// Writes the release's binary to `out` by running `reference-node mint`.
     pub async fn build(&self, reference_node: &Path, out: &Path) -> Result<Release, Error> {
+        run(self.mint_command(reference_node, out), "mint").await?;
+        Release::from_file(&self.version, out)
+    }
+
+    /// Like `build`, with the reference node of this test's build. Takes milliseconds.
+    pub fn build_blocking(&self, out: &Path) -> Release {
+        run_checked(self.mint_command(&reference_node(), out).as_std_mut());
+        Release::from_file(&self.version, out).unwrap()
+    }
+
+    fn mint_command(&self, reference_node: &Path, out: &Path) -> Command {
         let mut command = Command::new(reference_node);
-        command.args(["mint", "--version", &self.version]);
+        command.args(["mint", "--version", &self.version, "--salt", self.salt]);
+        command.args(["--from-start", &self.from_start.to_string()]);
         command.args(["--fault", self.fault.as_deref().unwrap_or("none")]);
         for node in &self.only_nodes {
             command.args(["--only-node", node]);
         }
         command.arg("--out").arg(out);
-        run(command, "mint").await?;
-        Release::from_file(&self.version, out)
+        command
     }
 }
 

@@ -13,6 +13,7 @@ pub mod own_process;
 pub mod paced_clock;
 pub mod ports;
 pub mod prerequisites;
+pub mod programs;
 pub mod release;
 pub mod strace;
 pub mod wait;

@@ -11,8 +11,8 @@ use aegis_updates_testbed::clock::Clock;
 use aegis_updates_testbed::load::{self, Load, Log, Outcome};
 use aegis_updates_testbed::node_updates::StepFact;
 use aegis_updates_testbed::observer::{Database, Observer};
+use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::support::node::{NODE_TIMEOUT, Node, NodeSetup};
-use aegis_updates_testbed::support::release::{Recipe, Release};
 use aegis_updates_testbed::support::wait::wait_until;
 use axum::http::StatusCode;
 use tempfile::TempDir;
@@ -65,8 +65,8 @@ pub struct Fixture {
 impl Fixture {
     pub fn new() -> Self {
         let root = TempDir::new().unwrap();
-        let old = Recipe::healthy("1.0.0").build(&root.path().join("old"));
-        let new = Recipe::healthy("1.1.0").build(&root.path().join("new"));
+        let old = Recipe::healthy("1.0.0").build_blocking(&root.path().join("old"));
+        let new = Recipe::healthy("1.1.0").build_blocking(&root.path().join("new"));
         let setups = NodeSetup::cluster(root.path(), 3);
         Self {
             old,

@@ -33,20 +33,10 @@ impl ChaosCluster {
     /// Starts the first member and forms the cluster.
     pub async fn start_founder(self: Arc<Self>) {
         let (name, address) = self.new_host().await;
-        // The founder's certificate is issued directly, because there is no member to ask.
-        let request = Request::create().unwrap();
-        let host = [address.ip().to_string()];
-        let issued = self
-            .authority
-            .issue(&request.csr_pem, CLUSTER, 1, &host, wall_now());
-        let credentials = Credentials {
-            authority_pem: self.authority.certificate_pem.clone(),
-            certificate_pem: issued.unwrap(),
-            key_pem: request.key_pem,
-        };
+        let credentials = founder_credentials(&self.authority, address);
         let id = MemberId(1);
         let authority = Some(self.authority.clone());
-        let form_command = self.form_command(&name, id, address);
+        let form_command = self.form_command(&name, address);
         self.clone()
             .start_member(name.clone(), id, address, credentials, authority)
             .await;
@@ -69,27 +59,20 @@ impl ChaosCluster {
         .expect("the cluster is formed");
     }
 
-    fn form_command(&self, name: &NodeName, id: MemberId, address: SocketAddr) -> FormCluster {
+    fn form_command(&self, name: &NodeName, address: SocketAddr) -> FormCluster {
         FormCluster {
-            cluster: CLUSTER.to_owned(),
-            node: name.clone(),
-            member: id,
             address: format!("http://{name}:1"),
-            api: String::new(),
             peer: address.to_string(),
-            zone: None,
-            key: None,
-            observe_only: false,
             settings: Settings {
                 quorum_loss_grace_ms: self.config.grace_ms,
                 url_allow: vec!["https://".to_owned(), "upload://".to_owned()],
                 ..Settings::default()
             },
-            token: None,
             version: self
                 .config
                 .serves_api
                 .then_some(Supported::THIS_BUILD.newest),
+            ..founder(CLUSTER, name.clone())
         }
     }
 
@@ -213,5 +196,35 @@ impl ChaosCluster {
             has_fault: false,
         };
         self.members.lock().unwrap().insert(name, entry);
+    }
+}
+
+/// Issues the founder's certificate directly, because there is no member to ask.
+pub fn founder_credentials(authority: &Authority, address: SocketAddr) -> Credentials {
+    let request = Request::create().unwrap();
+    let host = [address.ip().to_string()];
+    let issued = authority.issue(&request.csr_pem, CLUSTER, 1, &host, wall_now());
+    Credentials {
+        authority_pem: authority.certificate_pem.clone(),
+        certificate_pem: issued.unwrap(),
+        key_pem: request.key_pem,
+    }
+}
+
+/// Returns the command with which member 1 forms a cluster, with default settings and no addresses.
+pub fn founder(cluster: &str, node: NodeName) -> FormCluster {
+    FormCluster {
+        cluster: cluster.to_owned(),
+        node,
+        member: MemberId(1),
+        address: String::new(),
+        api: String::new(),
+        peer: String::new(),
+        zone: None,
+        key: None,
+        observe_only: false,
+        settings: Settings::default(),
+        token: None,
+        version: None,
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use aegis_updates_core::access::principal::{Principal, Role};
 use aegis_updates_core::access::token::Permission;
 use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::state_machine::commands::{Command, CreateToken};
 use aegis_updates_host::binary::fetch::upload::Upload;
 use aegis_updates_raft::member::Timing;
@@ -94,5 +95,24 @@ pub async fn eventually(description: &str, mut condition: impl AsyncFnMut() -> b
             "timed out after {WAIT_TIMEOUT:?} waiting until {description}"
         );
         tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Returns the sample of a healthy database that is in rotation, without a version.
+pub fn healthy_sample() -> Sample {
+    Sample {
+        healthy: true,
+        version: None,
+        digest: None,
+        ready: true,
+        drained: false,
+        safe_to_stop: Ok(()),
+        has_response: false,
+        is_health_unknown: false,
+        replication: None,
+        disk_free_bytes: 1 << 40,
+        generation: Default::default(),
+        step: None,
+        remarks: Default::default(),
     }
 }

@@ -24,6 +24,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use super::helpers::healthy_sample;
 use super::model_hosts::{Fleet, Hosts};
 use crate::simulation::random::Random;
 use crate::simulation::world::host::{Behaviour, Release};
@@ -120,24 +121,7 @@ impl HostEffects for ModelEffects {
         probe: &'a HealthProbe,
         switch: &'a ReadinessSwitch,
     ) -> BoxFuture<'a, Sample> {
-        let database = probe.database.clone();
-        Box::pin(async move {
-            Sample {
-                healthy: database.healthy,
-                version: database.version,
-                digest: database.digest,
-                ready: switch.current().state == State::Ready,
-                drained: database.drained,
-                safe_to_stop: Ok(()),
-                has_response: false,
-                is_health_unknown: false,
-                replication: None,
-                disk_free_bytes: 1 << 40,
-                generation: ledger.newest_generation,
-                step: ledger.step(),
-                remarks: Default::default(),
-            }
-        })
+        Box::pin(async move { sample_of(ledger, probe, switch.current().state == State::Ready) })
     }
 
     fn renew_drain(&self) -> BoxFuture<'_, Result<(), adapter::Error>> {
@@ -230,4 +214,19 @@ fn apply_effect(
         _ => {}
     }
     hosts.host_mut(name).host.model.finish(effect)
+}
+
+/// Returns the sample that a model host sends after this probe.
+pub fn sample_of(ledger: &Ledger, probe: &HealthProbe, ready: bool) -> Sample {
+    let database = probe.database.clone();
+    Sample {
+        healthy: database.healthy,
+        version: database.version,
+        digest: database.digest,
+        ready,
+        drained: database.drained,
+        generation: ledger.newest_generation,
+        step: ledger.step(),
+        ..healthy_sample()
+    }
 }
