@@ -7,10 +7,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use aegis_updates_testbed::tally::Tally;
 use tokio::runtime::Runtime;
 
 use crate::host_files::{Baseline, HostFiles, Operation, new_digest, old_digest};
-use crate::tally::Tally;
 
 /// The number of positions to test. They are spread evenly from the first byte to the last.
 const POSITIONS: usize = 9;

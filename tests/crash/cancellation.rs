@@ -10,10 +10,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use aegis_updates_testbed::support::origin::{Mode, Origin};
+use aegis_updates_testbed::tally::Tally;
 use tokio::runtime::Runtime;
 
 use crate::host_files::{Baseline, HostFiles, Operation, release};
-use crate::tally::Tally;
 
 /// More polls than one update needs.
 const POLLS_MAX: usize = 2_000;

@@ -14,6 +14,7 @@ use aegis_updates_host::process::proc;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT};
+use aegis_updates_testbed::tally::Tally;
 use aegis_updates_testbed::variables::env_number;
 use serde_json::Value;
 use tokio::process::Command;
@@ -21,7 +22,6 @@ use tokio::time::{Instant, sleep};
 
 use crate::fail_points::control;
 use crate::helpers::host;
-use crate::tally::Tally;
 
 const RUNBOOK: &str = include_str!("../../docs/runbooks/damaged-file.md");
 const REJOIN: &str = "replace-the-membership";
@@ -343,7 +343,7 @@ impl Rig {
             !result.as_ref().is_err_and(|why| why.contains(*expected))
         });
         ensure(results.is_empty(), format!("{results:?}"))?;
-        let nodes = self.cluster.api.get("/nodes", WAIT_TIMEOUT).await.unwrap();
+        let nodes = self.cluster.get("/nodes").await;
         ensure(
             nodes["nodes"].as_array().unwrap().len() == 2,
             "the host was admitted",

@@ -7,10 +7,10 @@
 use std::path::Path;
 
 use aegis_updates_testbed::support::programs::Mount;
+use aegis_updates_testbed::tally::Tally;
 use tokio::runtime::Runtime;
 
 use crate::host_files::{Baseline, HostFiles, Operation, release};
-use crate::tally::Tally;
 
 /// One page, which is the allocation unit of tmpfs.
 const PAGE_SIZE: usize = 4096;

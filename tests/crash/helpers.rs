@@ -1,4 +1,4 @@
-//! Helpers for the crash tests: look up a host or the leader, and start a plan for a single node.
+//! Helpers for the crash tests: look up a host, and start a plan for a single node.
 
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::plans::strategy::OnNodeFailure;
@@ -12,13 +12,6 @@ use serde_json::json;
 
 pub fn host<'a>(cluster: &'a Cluster, name: &str) -> &'a Host {
     cluster.host(name).unwrap()
-}
-
-pub async fn leader(cluster: &Cluster) -> String {
-    wait_for(WAIT_TIMEOUT, "a leader is elected", async || {
-        cluster.leader().await.ok()
-    })
-    .await
 }
 
 /// Creates a plan for `node` only, and executes it as soon as the safety checks pass.

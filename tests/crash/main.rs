@@ -8,7 +8,6 @@
 //! cuts.
 
 mod helpers;
-mod tally;
 
 mod bit_flips;
 mod cancellation;

@@ -16,14 +16,14 @@ use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli};
 use aegis_updates_testbed::support::prerequisites::require_root;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
+use aegis_updates_testbed::tally::Tally;
 use aegis_updates_testbed::variables::env_number;
 use serde_json::json;
 use tokio::time::{Duration, timeout};
 
 use crate::fail_points::control;
-use crate::helpers::{host, leader};
+use crate::helpers::host;
 use crate::power_cuts::disks::{path_str, require_loop_devices, run};
-use crate::tally::Tally;
 
 const DISK_BYTES: u64 = 256 << 20;
 /// The free space when the writes start. Runs cycle through these values. A member's store uses
@@ -63,7 +63,7 @@ async fn full_disk_stops_member_without_losing_writes() {
 async fn full_disk_of_exited_leader_is_named_until_space_returns() {
     require_root();
     let mut cluster = control::cluster().await;
-    cluster.host_mut("n2").unwrap().kill().await.unwrap();
+    cluster.kill_daemon("n2").await;
     let disk = Disk::mount_under(&host(&cluster, "n2").directory, DiskFault::FileSystemFull);
     cluster.start_daemon("n2").unwrap();
     control::wait_until_members_agree(&cluster).await;
@@ -107,11 +107,11 @@ async fn fill_disk_and_recover(
     free_bytes: u64,
 ) -> Result<String, String> {
     // Move the data directory of the leader or a follower onto a small disk.
-    let leader_name = leader(cluster).await;
+    let leader_name = cluster.wait_for_leader().await;
     let names = cluster.names();
     let has_wanted_role = |name: &String| (*name == leader_name) == is_leader;
     let name = names.into_iter().find(has_wanted_role).unwrap();
-    cluster.host_mut(&name).unwrap().kill().await.unwrap();
+    cluster.kill_daemon(&name).await;
     let disk = Disk::mount_under(&host(cluster, &name).directory, kind);
     cluster.start_daemon(&name).unwrap();
     control::wait_until_members_agree(cluster).await;
@@ -185,8 +185,7 @@ async fn make_leader(cluster: &Cluster, name: &str) {
 /// acknowledged.
 async fn write(cluster: &Cluster, key: &str) -> Result<String, String> {
     let (path, body) = ("/cluster/join-tokens", json!({}));
-    let response = cluster.api.post(path, &body, key, WRITE_TIMEOUT).await;
-    let response = response.map_err(|error| error.to_string())?;
+    let response = cluster.api.post(path, &body, key, WRITE_TIMEOUT).await?;
     Ok(response["id"].to_string())
 }
 

@@ -9,14 +9,13 @@ use std::time::Duration;
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::Journal;
-use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::strace::Strace;
+use aegis_updates_testbed::tally::Tally;
 
 use crate::helpers;
 use crate::helpers::host;
-use crate::tally::Tally;
 
 const CALLS: &str = "trace=write,pwrite64,writev,sendto,sendmsg,copy_file_range,sendfile,ioctl,fsync,fdatasync,rename,renameat,renameat2";
 /// The timeout for the roll. It is long because a traced daemon is slow.
@@ -27,9 +26,8 @@ const ROLL_TIMEOUT: Duration = Duration::from_secs(180);
 async fn swap_is_durable_before_database_stops() {
     let mut cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
-    let leader = helpers::leader(&cluster).await;
-    let names = cluster.names();
-    let node = names.into_iter().find(|name| *name != leader).unwrap();
+    let leader = cluster.wait_for_leader().await;
+    let node = cluster.others(&leader).remove(0);
     let log = cluster.directory().join("strace");
     let pid = host(&cluster, &node).daemon_pid().unwrap();
     // `-s` prints enough data to see the permit in a log entry, and `-y` prints the paths of file
@@ -48,10 +46,8 @@ async fn swap_is_durable_before_database_stops() {
 
 /// Updates `node` to a new release, and waits until the plan completes.
 async fn roll(cluster: &mut Cluster, node: &str) {
-    let published = cluster.publish(&Recipe::healthy("1.1.0"), "1.1.0").await;
-    let (release, url) = published.unwrap();
-    let mut journal = Journal::new(cluster.api.clone());
-    journal.fetch_new().await.unwrap();
+    let (release, url) = cluster.publish_healthy("1.1.0", "1.1.0").await;
+    let mut journal = Journal::read(&cluster.api).await.unwrap();
     let first_record = journal.records.len();
     let plan = helpers::start_plan(cluster, &release, &url, node).await;
     let is_completed = |fact: &Fact| matches!(fact, Fact::PlanStatus { plan: plan_id, to, .. } if *plan_id == plan && to == "Completed");

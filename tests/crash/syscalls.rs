@@ -7,12 +7,12 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use aegis_updates_testbed::support::strace::Strace;
+use aegis_updates_testbed::tally::Tally;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use crate::host_files::{Baseline, HostFiles, Operation};
-use crate::tally::Tally;
 
 /// The environment variable that passes the operation and the host's directory to the child
 /// process.

@@ -11,15 +11,15 @@ use std::process::Output;
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::Journal;
-use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli, run_cli_ok};
+use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli, run_cli_ok, run_plan_ok};
 use aegis_updates_testbed::support::prerequisites::require_program;
 use aegis_updates_testbed::support::programs::assert_prints;
 use aegis_updates_testbed::support::wait::wait_until;
 use serde_json::json;
 use tokio::process::Command;
 
+use crate::approvals::Approver;
 use crate::roll_tracker::assert_all_run;
 
 /// Each scope rolls its own release, and at most one node of the whole cluster is out of service at
@@ -36,18 +36,12 @@ async fn two_scopes_roll_at_once_and_share_the_budget() {
     .await;
     // Start one roll in each scope.
     for (version, scope, nodes) in [("1.1.0", "payments", "n1"), ("1.2.0", "search", "n2,n3")] {
-        let published = cluster.publish(&Recipe::healthy(version), version).await;
-        let (release, url) = published.unwrap();
+        let (release, url) = cluster.publish_healthy(version, version).await;
         run_cli_ok(&cluster, "n1", &["scope", "set", scope, "--nodes", nodes]).await;
-        let roll = ["--yes", "roll", version, "--url", &url, "--detach"];
-        let roll = [
-            &roll[..],
-            &["--sha256", &release.sha256, "--scope", scope],
-            &FAST_ROLL_FLAGS[..],
-        ];
-        run_cli_ok(&cluster, "n2", &roll.concat()).await;
+        let roll = release.roll_arguments(&url, &["--detach", "--scope", scope]);
+        run_plan_ok(&cluster, "n2", &roll).await;
     }
-    let cluster_status = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
+    let cluster_status = cluster.get("/cluster").await;
     assert_eq!(cluster_status["live_plans"], json!(["p-1", "p-2"]));
     // A third roll overlaps an active plan, so it is rejected.
     let third = ["--yes", "roll", "1.2.0", "--nodes", "n1", "--detach"];
@@ -58,8 +52,7 @@ async fn two_scopes_roll_at_once_and_share_the_budget() {
         response.is_ok_and(|response| response["live_plans"] == json!([]))
     })
     .await;
-    let mut journal = Journal::new(cluster.api.clone());
-    journal.fetch_new().await.unwrap();
+    let journal = Journal::read(&cluster.api).await.unwrap();
     // Count the nodes that are out of service at once, from the journal. A node counts from its
     // first `Granted` until `SlotFreed`.
     let (mut slots_held, mut max_slots_held, mut completed_plans) = (0, 0, 0);
@@ -152,10 +145,7 @@ async fn encrypted_backup_restores_state_into_a_new_cluster() {
 async fn assert_backup_restores(transfer: impl AsyncFnOnce(&Cluster, &Cluster)) {
     // Create a token and a scope. Save a backup of them, and a copy with one character altered.
     let old_cluster = stage::cluster().await;
-    let published = old_cluster
-        .publish(&Recipe::healthy("1.1.0"), "server")
-        .await;
-    let (release, url) = published.unwrap();
+    let (release, url) = old_cluster.publish_healthy("1.1.0", "server").await;
     let path_to = |name: &str| {
         old_cluster.hosts[0]
             .directory
@@ -196,36 +186,11 @@ async fn assert_backup_restores(transfer: impl AsyncFnOnce(&Cluster, &Cluster)) 
     assert_eq!(refused.status.code(), Some(2), "{refused:?}");
     transfer(&old_cluster, &new_cluster).await;
     // The restored token can roll the restored scope, and then the other nodes.
-    let roll = ["--yes", "--token-file", &path_to("dora"), "roll", "1.1.0"].map(str::to_owned);
-    let roll: Vec<&str> = roll.iter().map(String::as_str).collect();
-    let release_args = [
-        "--url",
-        &url,
-        "--sha256",
-        &release.sha256,
-        "--scope",
-        "search",
-    ];
-    run_cli_ok(
-        &new_cluster,
-        "n1",
-        &[&roll[..], &release_args, &FAST_ROLL_FLAGS[..]].concat(),
-    )
-    .await;
-    let other_nodes = ["--nodes", "n1,n3"];
-    run_cli_ok(
-        &new_cluster,
-        "n1",
-        // The first four arguments are the URL and the digest, without the scope.
-        &[
-            &roll[..],
-            &release_args[..4],
-            &other_nodes,
-            &FAST_ROLL_FLAGS[..],
-        ]
-        .concat(),
-    )
-    .await;
+    let dora = path_to("dora");
+    for nodes in [["--scope", "search"], ["--nodes", "n1,n3"]] {
+        let roll = release.arguments(&["--yes", "--token-file", &dora, "roll"], &url, &nodes);
+        run_plan_ok(&new_cluster, "n1", &roll).await;
+    }
     assert_all_run(&new_cluster, &observer, &release).await;
     // A second restore is rejected, because the new cluster now has its own history.
     let second_restore = restore("whole").await;
@@ -240,12 +205,7 @@ async fn approvers_replace_an_administrator() {
     let path_to = |name: &str| cluster.hosts[0].directory.join(name).display().to_string();
     // Anna and Ben are approvers. Mallory and Dora are administrators.
     for person in ["anna", "ben"] {
-        run_cli_ok(&cluster, "n1", &["release", "keygen", &path_to(person)]).await;
-        let key = format!("{}.pub", path_to(person));
-        let create = [
-            "token", "create", "--role", "approver", "--id", person, "--key", &key,
-        ];
-        run_cli_ok(&cluster, "n1", &create).await;
+        Approver::new(&cluster, person).await;
     }
     for person in ["mallory", "dora"] {
         let create = ["token", "create", "--role", "admin", "--id", person];
@@ -254,12 +214,8 @@ async fn approvers_replace_an_administrator() {
     }
     let as_mallory = ["--yes", "--token-file", &path_to("mallory")].map(str::to_owned);
     let as_mallory: Vec<&str> = as_mallory.iter().map(String::as_str).collect();
-    run_cli_ok(
-        &cluster,
-        "n2",
-        &[&as_mallory[..], &["token", "list"]].concat(),
-    )
-    .await;
+    let list_tokens = [&as_mallory[..], &["token", "list"]].concat();
+    run_cli_ok(&cluster, "n2", &list_tokens).await;
     // Both approvers sign the replacement of Mallory by Dora. One signature is not enough.
     let mut signatures = Vec::new();
     for person in ["anna", "ben"] {
@@ -292,12 +248,7 @@ async fn approvers_replace_an_administrator() {
     let both = [&replace[..], &[one, "--signature", other]].concat();
     run_cli_ok(&cluster, "n3", &both).await;
     // Mallory's token can no longer read or write.
-    let refused = run_cli(
-        &cluster,
-        "n2",
-        &[&as_mallory[..], &["token", "list"]].concat(),
-    )
-    .await;
+    let refused = run_cli(&cluster, "n2", &list_tokens).await;
     assert_eq!(refused.status.code(), Some(4), "{refused:?}");
     let revoke_dora = [&as_mallory[..], &["token", "revoke", "dora"]].concat();
     let refused = run_cli(&cluster, "n1", &revoke_dora).await;

@@ -77,7 +77,7 @@ impl Approver {
         revision: u64,
         release: &Release,
     ) -> Value {
-        let response = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
+        let response = cluster.get("/cluster").await;
         let (
             cluster_id,
             Release {
@@ -106,7 +106,7 @@ impl Approver {
     }
 }
 
-async fn set_approvers(cluster: &Cluster, scope: &str, nodes: &str, approvers: &str) {
+pub async fn set_approvers(cluster: &Cluster, scope: &str, nodes: &str, approvers: &str) {
     let set = [
         "scope",
         "set",
@@ -145,7 +145,7 @@ async fn assert_missing_approvals(cluster: &Cluster, missing: &[&str]) {
     let execute_output = run_cli(cluster, "n1", &["plan", "execute", "p-1"]).await;
     let message = String::from_utf8_lossy(&execute_output.stderr).into_owned();
     assert!(message.contains("not_approved"), "{execute_output:?}");
-    let response = cluster.api.get("/plans/p-1", WAIT_TIMEOUT).await.unwrap();
+    let response = cluster.get("/plans/p-1").await;
     assert_eq!(response["plan"]["approvals_missing"], json!(missing));
     let scope = scope_status(cluster, "payments").await;
     assert_eq!(
@@ -160,7 +160,7 @@ async fn assert_missing_approvals(cluster: &Cluster, missing: &[&str]) {
 
 async fn restart_leader(cluster: &mut Cluster) {
     let leader = cluster.leader().await.unwrap();
-    cluster.host_mut(&leader).unwrap().kill().await.unwrap();
+    cluster.kill_daemon(&leader).await;
     wait_until(WAIT_TIMEOUT, "another member is the leader", async || {
         cluster
             .leader()
@@ -168,8 +168,7 @@ async fn restart_leader(cluster: &mut Cluster) {
             .is_ok_and(|current| current != leader)
     })
     .await;
-    cluster.start_daemon(&leader).unwrap();
-    cluster.wait_for_api(&leader).await.unwrap();
+    cluster.start_and_wait(&leader).await;
 }
 
 /// Checks that only current approvers of the scope can approve, and only for the current revision.

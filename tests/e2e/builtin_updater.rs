@@ -1,7 +1,6 @@
 //! Tests API compatibility with the updater that is built into the Aegis database. Scripts written
 //! for it must find the routes, fields and outcomes that they expect.
 
-use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use serde_json::json;
@@ -38,10 +37,7 @@ async fn original_routes_have_upstream_fields_and_report_failure() {
     );
 
     // A plan with a wrong digest can be created, and `/execute` then reports its failure.
-    let (_, url) = cluster
-        .publish(&Recipe::healthy("1.1.0"), "new")
-        .await
-        .unwrap();
+    let (_, url) = cluster.publish_healthy("1.1.0", "new").await;
     let wrong_digest = json!({ "version": "1.1.0", "binary_url": url, "sha256": "0".repeat(64) });
     let created = api
         .post("/plan", &wrong_digest, "create", WAIT_TIMEOUT)

@@ -11,6 +11,7 @@ use aegis_updates_server::daemon::bootstrap::wall_now;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT, run_cli};
 use aegis_updates_testbed::support::http::request;
+use aegis_updates_testbed::support::programs::words;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 
 /// Gives a stopped member a certificate from `ca` for `host`.
@@ -33,9 +34,7 @@ fn issue_certificate(data_dir: &Path, ca: &Authority, host: &str) {
 /// Runs a command on n1 until its output contains `expected`, and returns that output on one line.
 async fn wait_for_output(cluster: &Cluster, arguments: &[&str], expected: &str) -> String {
     wait_for(WAIT_TIMEOUT, expected, async || {
-        let output = run_cli(cluster, "n1", arguments).await;
-        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        let text = words(&run_cli(cluster, "n1", arguments).await);
         text.contains(expected).then_some(text)
     })
     .await
@@ -46,12 +45,7 @@ async fn runbook_replaces_an_expired_ca_without_restarting_a_database() {
     let mut cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     let (root, names) = (cluster.directory().to_owned(), ["n1", "n2", "n3"]);
-    let instance = |name: &str| {
-        observer
-            .observations()
-            .running(name)
-            .map(|process| process.instance)
-    };
+    let instance = |name: &str| observer.instance(name);
     let before = names.map(instance);
     assert!(before.iter().all(Option::is_some));
     stage::create_scope_all(&cluster).await;
@@ -60,7 +54,7 @@ async fn runbook_replaces_an_expired_ca_without_restarting_a_database() {
     let created = wall_now() - Duration::from_secs(11 * 365 * 86_400);
     let expired = [Authority::create("expired", created).unwrap()];
     for name in names {
-        cluster.host_mut(name).unwrap().kill().await.unwrap();
+        cluster.kill_daemon(name).await;
         issue_certificate(&root.join(name).join("updater"), &expired[0], "127.0.0.1");
         Authority::save(&[], &root.join(name).join("updater/tls")).unwrap();
     }
@@ -83,7 +77,7 @@ async fn runbook_replaces_an_expired_ca_without_restarting_a_database() {
 
     for name in names {
         Authority::save(&expired, &root.join(name).join("updater/tls")).unwrap();
-        cluster.host_mut(name).unwrap().stop().await.unwrap();
+        cluster.stop_daemon(name).await;
         cluster.start_daemon(name).unwrap();
     }
     wait_for_output(&cluster, &["cluster", "rotate-ca"], "--ca-file").await;

@@ -9,7 +9,7 @@ use std::process::Output;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::programs::assert_contains;
 use aegis_updates_testbed::support::wait::wait_for;
 use serde_json::json;
@@ -105,31 +105,8 @@ fn write_query_response(file: &Path, values: &[&str]) {
 }
 
 async fn roll(cluster: &Cluster, version: &str, flags: &[&str]) -> Output {
-    let (release, url) = cluster
-        .publish(&Recipe::healthy(version), version)
-        .await
-        .unwrap();
-    let roll = [
-        "--yes",
-        "roll",
-        version,
-        "--url",
-        &url,
-        "--sha256",
-        &release.sha256,
-    ];
-    run_cli(
-        cluster,
-        "n1",
-        &[
-            &roll[..],
-            &["--health-grace", "3s"],
-            flags,
-            &FAST_ROLL_FLAGS,
-        ]
-        .concat(),
-    )
-    .await
+    let flags = [&["--health-grace", "3s"], flags].concat();
+    stage::roll(cluster, "n1", &Recipe::healthy(version), &flags).await
 }
 
 /// Asserts that only the first node runs the release, and that the summary reports why the roll is

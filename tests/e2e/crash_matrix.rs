@@ -12,12 +12,11 @@ use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::cluster::Cluster;
-use aegis_updates_testbed::journal::{Journal, Record};
+use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::observations::Health;
 use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
-use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::variables::env_number;
 use aegis_updates_testbed::{scenarios, stage};
 use futures_util::future::join_all;
@@ -100,9 +99,8 @@ async fn run_cell(cluster: &mut Cluster, cell: Cell, version: &str) -> Result<St
     let observer = stage::observe(cluster).await;
     let node = choose_node(cluster, cell.role).await;
     let recipe = Recipe::healthy(version);
-    let (release, url) = stringify_error(cluster.publish(&recipe, version).await)?;
-    let mut journal = Journal::new(cluster.api.clone());
-    stringify_error(journal.fetch_new().await)?;
+    let (release, url) = cluster.publish(&recipe, version).await?;
+    let mut journal = Journal::read(&cluster.api).await?;
     let first_record = journal.records.len();
     let from_ms = cluster.tools.clock.now_ms();
     // Start the plan, and kill the victim when the node enters the cell's step.
@@ -114,28 +112,9 @@ async fn run_cell(cluster: &mut Cluster, cell: Cell, version: &str) -> Result<St
     kill_victim(cluster, &observer, &node, cell.victim).await;
     let killed_at = Instant::now();
     // Wait for the plan to end, then check its status and the databases.
-    let is_plan_end = |fact: &Fact| match fact {
-        Fact::PlanStatus {
-            plan: plan_id, to, ..
-        } if *plan_id == plan => {
-            ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"].contains(&to.as_str())
-        }
-        _ => false,
-    };
-    let ended = stage::wait_for_fact(&mut journal, first_record, PLAN_TIMEOUT, is_plan_end).await;
+    let (status, why) =
+        stage::wait_for_plan_end(&mut journal, first_record, PLAN_TIMEOUT, plan).await?;
     let elapsed = killed_at.elapsed();
-    let (status, why) = match ended {
-        Ok(Record {
-            fact: Fact::PlanStatus { to, detail, .. },
-            ..
-        }) => (to, detail.unwrap_or_default()),
-        Ok(_) => ("unexpected record".to_owned(), String::new()),
-        Err(last) => {
-            return Err(format!(
-                "the plan did not end within {PLAN_TIMEOUT:?}; last records: {last}"
-            ));
-        }
-    };
     if status != expected.status {
         return Err(format!("ended {status}, not {}: {why}", expected.status));
     }
@@ -183,17 +162,10 @@ fn check_databases(
 }
 
 async fn choose_node(cluster: &Cluster, role: Role) -> String {
-    let leader = wait_for(WAIT_TIMEOUT, "a leader is elected", async || {
-        cluster.leader().await.ok()
-    })
-    .await;
+    let leader = cluster.wait_for_leader().await;
     match role {
         Role::Leader => leader,
-        Role::Follower => cluster
-            .names()
-            .into_iter()
-            .find(|name| *name != leader)
-            .unwrap(),
+        Role::Follower => cluster.others(&leader).remove(0),
     }
 }
 
@@ -213,11 +185,7 @@ async fn kill_victim(cluster: &mut Cluster, observer: &Observer, node: &str, vic
         }
     }
     if victim != Victim::Database {
-        cluster.host_mut(node).unwrap().kill().await.unwrap();
+        cluster.kill_daemon(node).await;
         cluster.start_daemon(node).unwrap();
     }
-}
-
-fn stringify_error<T>(result: Result<T, aegis_updates_testbed::error::Error>) -> Result<T, String> {
-    result.map_err(|error| error.to_string())
 }

@@ -1,7 +1,6 @@
 //! Tests that killing daemons and supervisors affects neither the databases nor their clients. A
 //! supervisor is the separate aegis-updates process that runs a host's database.
 
-use std::net::SocketAddr;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::cluster::cleanup::processes_under;
 use aegis_updates_testbed::load::{self, Load, Log, Outcome, RequestKind, RequestRecord};
 use aegis_updates_testbed::read_back::read_back;
-use aegis_updates_testbed::scenario_run::{CONNECTIONS, RATE_MIN_PER_S, RATE_PER_S};
+use aegis_updates_testbed::scenario_run::{CONNECTIONS, RATE_MIN_PER_S, start_load};
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
@@ -34,11 +33,10 @@ async fn database_survives_repeated_daemon_kills() {
     let mut intervals = Vec::new();
     for _ in 0..KILL_COUNT {
         let died_us = clock.now_us();
-        cluster.host_mut("n2").unwrap().kill().await.unwrap();
+        cluster.kill_daemon("n2").await;
         wait_for_more_requests(&load).await;
         let started_us = clock.now_us();
-        cluster.start_daemon("n2").unwrap();
-        cluster.wait_for_api("n2").await.unwrap();
+        cluster.start_and_wait("n2").await;
         wait_for_more_requests(&load).await;
         intervals.extend([died_us..started_us, started_us..clock.now_us()]);
     }
@@ -94,10 +92,9 @@ async fn database_survives_daemon_and_supervisor_kills() {
             // A short-lived helper process may already have exited.
             let _ = kill_process(pid, signal);
         }
-        cluster.host_mut("n2").unwrap().stop().await.unwrap();
+        cluster.stop_daemon("n2").await;
         wait_for_more_requests(&load).await;
-        cluster.start_daemon("n2").unwrap();
-        cluster.wait_for_api("n2").await.unwrap();
+        cluster.start_and_wait("n2").await;
     }
     assert_nothing_failed(&cluster, &load.finish().await).await;
     let observations = observer.finish().await;
@@ -114,7 +111,7 @@ async fn traffic_continues_while_all_daemons_are_down() {
     let observer = stage::observe(&cluster).await;
     let (balancer, load) = start_traffic(&cluster).await;
     for name in cluster.names() {
-        cluster.host_mut(&name).unwrap().kill().await.unwrap();
+        cluster.kill_daemon(&name).await;
     }
     let downtime = env_number(DOWNTIME_VARIABLE).map_or(DEFAULT_DOWNTIME, Duration::from_secs);
     let clock = cluster.tools.clock;
@@ -159,26 +156,9 @@ async fn wait_for_more_requests(load: &Load) {
 
 /// Starts a balancer in front of the databases, and a load through it.
 async fn start_traffic(cluster: &Cluster) -> (Balancer, Load) {
-    let backends = cluster.hosts.iter().map(|host| host.backend()).collect();
-    let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
-    let balancer = Balancer::start(any_port, backends, cluster.tools.clock)
-        .await
-        .unwrap();
-    let all_in_rotation = async || balancer.in_rotation().len() == 3;
-    wait_until(
-        WAIT_TIMEOUT,
-        "every database is in rotation",
-        all_in_rotation,
-    )
-    .await;
-    let load_config = load::LoadConfig {
-        balancer: balancer.address(),
-        connections: CONNECTIONS,
-        rate_per_s: RATE_PER_S,
-        write_every: load::WRITE_EVERY,
-        prefix: "bystander".to_owned(),
-    };
-    (balancer, Load::start(&load_config, cluster.tools.clock))
+    let balancer = cluster.start_balancer().await.unwrap();
+    let load = start_load(cluster, &balancer, "bystander", load::WRITE_EVERY).await;
+    (balancer, load.unwrap())
 }
 
 /// Asserts that no request failed and no acknowledged write was lost.

@@ -13,9 +13,10 @@ use aegis_updates_host::copies::store_paths;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
+use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli, run_plan};
 use aegis_updates_testbed::support::http::request;
 use aegis_updates_testbed::support::prerequisites::require_firewall;
+use aegis_updates_testbed::support::programs::{assert_contains, words};
 use aegis_updates_testbed::support::wait::wait_for;
 use serde_json::json;
 
@@ -39,6 +40,12 @@ fn document_paths(cluster: &Cluster) -> Vec<PathBuf> {
         .collect()
 }
 
+async fn ready_status(cluster: &Cluster, host: usize) -> u16 {
+    let probes = cluster.hosts[host].ports.probes.address();
+    let response = request("GET", &probes, "/ready", None).await;
+    response.unwrap().status
+}
+
 fn read_documents(cluster: &Cluster) -> Vec<String> {
     document_paths(cluster)
         .iter()
@@ -46,31 +53,9 @@ fn read_documents(cluster: &Cluster) -> Vec<String> {
         .collect()
 }
 
-/// Publishes a release that has this fault, and runs the CLI subcommand on it. Each call needs a
-/// new version.
-async fn run_with_release(
-    cluster: &Cluster,
-    subcommand: &[&str],
-    version: &str,
-    fault: &str,
-    flags: &[&str],
-) -> Output {
-    let recipe = Recipe::faulty(version, fault);
-    let (published, url) = cluster.publish(&recipe, version).await.unwrap();
-    let release_args = [
-        "--yes",
-        version,
-        "--url",
-        &url,
-        "--sha256",
-        &published.sha256,
-    ];
-    run_cli(
-        cluster,
-        "n1",
-        &[subcommand, &release_args, &FAST_ROLL_FLAGS, flags].concat(),
-    )
-    .await
+/// Rolls out a release with this fault. Each call needs a new version.
+async fn roll(cluster: &Cluster, version: &str, fault: &str, flags: &[&str]) -> Output {
+    stage::roll(cluster, "n1", &Recipe::faulty(version, fault), flags).await
 }
 
 /// Asserts the exit code, and that the output has these phrases regardless of line breaks.
@@ -79,10 +64,7 @@ pub fn assert_output(output: &Output, code: i32, phrases: &[&str]) {
     let text = String::from_utf8_lossy(&[&output.stderr[..], &output.stdout].concat()).into_owned();
     println!("{}", String::from_utf8_lossy(&output.stdout));
     assert_eq!(output.status.code(), Some(code), "{text}");
-    let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
-    for phrase in phrases {
-        assert!(words.contains(phrase), "no `{phrase}` in:\n{text}");
-    }
+    assert_contains(&words(output), phrases);
 }
 
 // Exit codes of the CLI.
@@ -114,21 +96,13 @@ async fn rehearsal_refuses_bad_releases_before_any_drain() {
         ),
     ];
     for (version, fault, phrases) in cases {
-        assert_output(
-            &run_with_release(&cluster, &["roll"], version, fault, &[]).await,
-            FAILED,
-            &phrases,
-        );
+        assert_output(&roll(&cluster, version, fault, &[]).await, FAILED, &phrases);
     }
     // A preview can also rehearse, and warns if a rollback would lose data.
-    let previewed = run_with_release(
-        &cluster,
-        &["plan", "preview", "--rehearse"],
-        "1.4.0",
-        "compresses-documents",
-        &[],
-    )
-    .await;
+    let recipe = Recipe::faulty("1.4.0", "compresses-documents");
+    let (release, url) = cluster.publish(&recipe, "1.4.0").await.unwrap();
+    let preview = release.arguments(&["plan", "preview", "--rehearse", "--yes"], &url, &[]);
+    let previewed = run_plan(&cluster, "n1", &preview).await;
     assert_output(
         &previewed,
         0,
@@ -151,7 +125,7 @@ async fn rehearsal_refuses_bad_releases_before_any_drain() {
     }
     // The roll succeeds once the operator accepts the loss.
     let flags = ["--accept-loss", "documents"];
-    let accepted = run_with_release(&cluster, &["roll"], "1.5.0", "loses-documents", &flags).await;
+    let accepted = roll(&cluster, "1.5.0", "loses-documents", &flags).await;
     assert_output(&accepted, 0, &["accepted loss of documents: 1 of 3"]);
 }
 
@@ -162,7 +136,7 @@ async fn node_that_lost_data_stays_drained_until_restored() {
     let cluster = cluster().await;
     // Without a rehearsal, the check after the restart finds the problem and rolls back.
     let skip = ["--skip-rehearsal"];
-    let failing = run_with_release(&cluster, &["roll"], "1.1.0", "data-routes-fail", &skip).await;
+    let failing = roll(&cluster, "1.1.0", "data-routes-fail", &skip).await;
     assert_output(
         &failing,
         ROLLED_BACK,
@@ -171,14 +145,7 @@ async fn node_that_lost_data_stays_drained_until_restored() {
 
     // With `--on-node-failure pause`, the damaged node stays out of rotation.
     let pause_flags = ["--skip-rehearsal", "--on-node-failure", "pause"];
-    let paused = run_with_release(
-        &cluster,
-        &["roll"],
-        "1.2.0",
-        "loses-documents",
-        &pause_flags,
-    )
-    .await;
+    let paused = roll(&cluster, "1.2.0", "loses-documents", &pause_flags).await;
     assert_output(&paused, NEEDS_OPERATOR, &["documents: 1 of 3"]);
     let damaged = read_documents(&cluster)
         .iter()
@@ -186,14 +153,7 @@ async fn node_that_lost_data_stays_drained_until_restored() {
         .unwrap();
     // A node that failed for another reason returns to rotation after 15 healthy seconds.
     tokio::time::sleep(std::time::Duration::from_secs(17)).await;
-    let ready = request(
-        "GET",
-        &cluster.hosts[damaged].ports.probes.address(),
-        "/ready",
-        None,
-    )
-    .await;
-    assert_eq!(ready.unwrap().status, 503);
+    assert_eq!(ready_status(&cluster, damaged).await, 503);
 
     let restored = run_cli(&cluster, "n1", &["--yes", "rollback"]).await;
     assert_output(&restored, 0, &["restored documents from copy c-"]);
@@ -212,7 +172,7 @@ async fn loss_after_a_restart_needs_explicit_acceptance() {
         "--on-node-failure",
         "pause",
     ];
-    let paused = run_with_release(&cluster, &["roll"], "1.1.0", "loses-documents", &flags).await;
+    let paused = roll(&cluster, "1.1.0", "loses-documents", &flags).await;
     assert_output(&paused, NEEDS_OPERATOR, &["data is missing"]);
     assert_output(
         &run_cli(&cluster, "n1", &["--yes", "plan", "cancel", "p-1"]).await,
@@ -221,30 +181,19 @@ async fn loss_after_a_restart_needs_explicit_acceptance() {
     );
 
     // A restart of the damaged node fails until the loss is accepted.
-    let restart = [
-        &["--yes", "restart", "--nodes", "n2", "--skip-rehearsal"],
-        &FAST_ROLL_FLAGS[..],
-    ]
-    .concat();
+    let restart = ["--yes", "restart", "--nodes", "n2", "--skip-rehearsal"];
     assert_output(
-        &run_cli(&cluster, "n1", &restart).await,
+        &run_plan(&cluster, "n1", &restart).await,
         FAILED,
         &["--accept-loss documents"],
     );
     let restart_accepting_loss = [&restart[..], &["--accept-loss", "documents"]].concat();
     assert_output(
-        &run_cli(&cluster, "n1", &restart_accepting_loss).await,
+        &run_plan(&cluster, "n1", &restart_accepting_loss).await,
         0,
         &[],
     );
-    let ready = request(
-        "GET",
-        &cluster.hosts[1].ports.probes.address(),
-        "/ready",
-        None,
-    )
-    .await;
-    assert_eq!(ready.unwrap().status, 200);
+    assert_eq!(ready_status(&cluster, 1).await, 200);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -255,7 +204,7 @@ async fn rollback_detects_a_change_that_keeps_the_count() {
     // The new release changes the documents' format, so a rollback must restore the old copy. That
     // would discard the edit on n2.
     assert_output(
-        &run_with_release(&cluster, &["roll"], "1.1.0", "compresses-documents", &[]).await,
+        &roll(&cluster, "1.1.0", "compresses-documents", &[]).await,
         0,
         &[],
     );
@@ -295,7 +244,7 @@ async fn rollback_detects_a_change_that_keeps_the_count() {
         &["c-2", "replaced"],
     );
     assert_output(
-        &run_with_release(&cluster, &["roll"], "1.2.0", "compresses-documents", &[]).await,
+        &roll(&cluster, "1.2.0", "compresses-documents", &[]).await,
         0,
         &[],
     );
@@ -342,11 +291,7 @@ async fn deletes_that_bypass_the_balancer_cause_no_alarm() {
             tokio::time::sleep(std::time::Duration::from_millis(80)).await;
         }
     });
-    assert_output(
-        &run_with_release(&cluster, &["roll"], "1.1.0", "none", &[]).await,
-        0,
-        &[],
-    );
+    assert_output(&roll(&cluster, "1.1.0", "none", &[]).await, 0, &[]);
     assert!(
         !delete_task.is_finished(),
         "the deletes ended before the roll"

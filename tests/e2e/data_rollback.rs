@@ -9,10 +9,9 @@ use aegis_updates_host::copies::store_paths;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
+use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli, run_plan};
 use aegis_updates_testbed::support::http::request;
 use aegis_updates_testbed::support::prerequisites::require_firewall;
-use aegis_updates_testbed::support::release::reference_node;
 use aegis_updates_testbed::support::wait::wait_for;
 use serde_json::json;
 
@@ -21,11 +20,9 @@ use crate::data_loss::{NEEDS_OPERATOR, assert_output};
 const BACK_UP_DATA: &[&str] = &["--back-up-data"];
 
 /// Publishes a release that changes the data format, and returns its URL.
-async fn publish_format_change(cluster: &Cluster, version: &str) -> (String, Release) {
-    let origin = cluster.origin.as_ref().unwrap();
+async fn publish_format_change(cluster: &Cluster, version: &str) -> (Release, String) {
     let recipe = Recipe::faulty(version, "changes-format");
-    let release = recipe.build(&reference_node(), &origin.path(version)).await;
-    (origin.url(version), release.unwrap())
+    cluster.publish(&recipe, version).await.unwrap()
 }
 
 async fn roll(
@@ -36,12 +33,7 @@ async fn roll(
     flags: &[&str],
 ) -> std::process::Output {
     let roll = ["--yes", "roll", version, "--url", url, "--sha256", sha256];
-    run_cli(
-        cluster,
-        "n2",
-        &[&roll, &FAST_ROLL_FLAGS[..], flags].concat(),
-    )
-    .await
+    run_plan(cluster, "n2", &[&roll, flags].concat()).await
 }
 
 fn address(cluster: &Cluster, host: usize) -> String {
@@ -81,7 +73,7 @@ async fn rollback_restores_data_directory_copy() {
 
     // The binary reports a different version than the plan expects, so it never serves clients and
     // is rolled back automatically.
-    let (url, release) = publish_format_change(&cluster, "1.1.0").await;
+    let (release, url) = publish_format_change(&cluster, "1.1.0").await;
     let unrehearsed = ["--back-up-data", "--skip-rehearsal"];
     let failed_roll = roll(&cluster, "1.0.5", &url, &release.sha256, &unrehearsed).await;
     // Exit code 11: the update was rolled back.
@@ -122,13 +114,8 @@ async fn rollback_fails_if_its_copy_is_deleted_meanwhile() {
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
     let recipe = Recipe::faulty("1.1.0", "slow-stop=4000");
-    let (release, url) = cluster.publish(&recipe, "1.1.0").await.unwrap();
     let flags = ["--back-up-data", "--nodes", "n2"];
-    assert_output(
-        &roll(&cluster, "1.1.0", &url, &release.sha256, &flags).await,
-        0,
-        &[],
-    );
+    assert_output(&stage::roll(&cluster, "n2", &recipe, &flags).await, 0, &[]);
     let delete_during_stop = async {
         let host = &cluster.hosts[1];
         let start_lock = host.directory.join("database.locked-by-aegis-updates");
@@ -183,7 +170,7 @@ async fn rollback_restores_database_backups_after_irreversible_release() {
     };
     let restore = ["--yes", "rollback", "--restore"];
     write(&cluster, "before").await;
-    let (url, release) = publish_format_change(&cluster, "1.1.0").await;
+    let (release, url) = publish_format_change(&cluster, "1.1.0").await;
     // `--snapshot` takes database backups first. `--canary 2` pauses the plan after two nodes.
     let flags = ["--irreversible", "--snapshot", "--canary", "2"];
     roll(&cluster, "1.1.0", &url, &release.sha256, &flags).await;

@@ -36,7 +36,7 @@ async fn long_outage_of_two_databases_rolls_back() {
     let edit = api.request(&api.members[0], "PATCH", "/plans/p-1", Some(&soak), None);
     edit.await.unwrap().into_success("edit").unwrap();
     let order = roll.until_second_enters(Step::Soaking).await;
-    let updating_process = process_identity(&observer, &order.updating).unwrap();
+    let updating_process = observer.instance(&order.updating).unwrap();
     let victims = [order.updated.clone(), order.last.clone()];
     let first_kill = Instant::now();
     let mut killed = BTreeSet::new();
@@ -56,7 +56,7 @@ async fn long_outage_of_two_databases_rolls_back() {
         "the loss was detected after {detected_after:?}, within the grace period"
     );
     assert_eq!(
-        process_identity(&observer, &order.updating),
+        observer.instance(&order.updating),
         Some(updating_process),
         "a third database was stopped while two were down"
     );
@@ -112,16 +112,9 @@ async fn short_outage_of_two_databases_is_tolerated() {
     assert_all_run(&cluster, &observer, &roll.new).await;
 }
 
-fn process_identity(observer: &Observer, name: &str) -> Option<ProcessInstance> {
-    Some(observer.observations().running(name)?.instance)
-}
-
 /// Kills each named database's current process, unless it is already in `killed`.
 fn kill_restarted(observer: &Observer, names: &[String], killed: &mut BTreeSet<ProcessInstance>) {
-    for process in names
-        .iter()
-        .filter_map(|name| process_identity(observer, name))
-    {
+    for process in names.iter().filter_map(|name| observer.instance(name)) {
         if killed.insert(process) {
             stage::kill(process.pid);
         }

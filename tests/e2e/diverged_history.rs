@@ -5,14 +5,14 @@ use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli, run_cli_ok};
 use aegis_updates_testbed::support::wait::wait_until;
 
-use crate::restored_member::{copy_member_data, create_join_token, voter_count};
+use crate::restored_member::{copy_member_data, voter_count};
 
 const ALL: [&str; 3] = ["n1", "n2", "n3"];
 const RESTORED: [&str; 2] = ["n2", "n3"];
 
 async fn kill_daemons(cluster: &mut Cluster, names: &[&str]) {
     for name in names {
-        cluster.host_mut(name).unwrap().kill().await.unwrap();
+        cluster.kill_daemon(name).await;
     }
 }
 
@@ -37,14 +37,7 @@ async fn every_member_reports_the_fork_and_the_advice_leads_to_one_state() {
     let mut cluster = stage::cluster().await;
     wait_for_status(&cluster, "OK").await;
     let observer = stage::observe(&cluster).await;
-    let instances = || {
-        ALL.map(|name| {
-            observer
-                .observations()
-                .running(name)
-                .map(|process| process.instance)
-        })
-    };
+    let instances = || ALL.map(|name| observer.instance(name));
     let before = instances();
     let root = cluster.directory().to_owned();
     let path = |name: &str, file: &str| root.join(name).join(file);
@@ -54,20 +47,20 @@ async fn every_member_reports_the_fork_and_the_advice_leads_to_one_state() {
         copy_member_data(&path(name, "updater"), &path(name, "backup"));
         cluster.start_daemon(name).unwrap();
     }
-    let kept = create_join_token(&cluster, "kept").await;
+    let kept = cluster.create_join_token("kept").await;
     // A linearizable read makes n1 apply that write.
     let read = ["token", "list", "--consistency", "linearizable"];
     wait_until(WAIT_TIMEOUT, "n1 has the write", async || {
         run_cli(&cluster, "n1", &read).await.status.success()
     })
     .await;
-    cluster.host_mut("n1").unwrap().stop().await.unwrap();
+    cluster.stop_daemon("n1").await;
     kill_daemons(&mut cluster, &RESTORED).await;
     for name in RESTORED {
         copy_member_data(&path(name, "backup"), &path(name, "updater"));
         cluster.start_daemon(name).unwrap();
     }
-    create_join_token(&cluster, "discarded").await;
+    cluster.create_join_token("discarded").await;
     cluster.start_daemon("n1").unwrap();
     wait_for_status(&cluster, "ATTENTION  the members' histories have diverged").await;
     assert_eq!(cluster.unexpected_daemon_exit(), None);
@@ -89,7 +82,7 @@ async fn every_member_reports_the_fork_and_the_advice_leads_to_one_state() {
     run_cli_ok(&cluster, "n1", &recover).await;
     kill_daemons(&mut cluster, &RESTORED).await;
     cluster.start_daemon("n1").unwrap();
-    create_join_token(&cluster, "recovered").await;
+    cluster.create_join_token("recovered").await;
     for name in RESTORED {
         let mut remove = advised("cluster remove");
         remove.extend([name, "--yes"]);
@@ -110,6 +103,6 @@ async fn every_member_reports_the_fork_and_the_advice_leads_to_one_state() {
     .await;
     wait_for_status(&cluster, "OK").await;
     // Repeating a write with its idempotency key returns the original token, unless it was lost.
-    assert_eq!(create_join_token(&cluster, "kept").await["id"], kept["id"]);
+    assert_eq!(cluster.create_join_token("kept").await["id"], kept["id"]);
     assert_eq!(instances(), before, "no database may have been restarted");
 }

@@ -178,9 +178,7 @@ async fn start_cluster() -> Cluster {
     );
     cluster.tools.environment.push(threshold);
     for name in MEASURED_HOSTS {
-        cluster.host_mut(name).unwrap().stop().await.unwrap();
-        cluster.start_daemon(name).unwrap();
-        cluster.wait_for_api(name).await.unwrap();
+        cluster.restart_daemon(name).await;
     }
     stage::observe(&cluster).await;
     cluster

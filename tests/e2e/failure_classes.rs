@@ -122,8 +122,7 @@ async fn full_disk_fails_staging() {
 #[tokio::test(flavor = "multi_thread")]
 async fn ignored_stop_does_not_quarantine_the_release() {
     let cluster = stage::cluster_with(TIMINGS, &Recipe::faulty("1.0.0", "ignore-term")).await;
-    let published = cluster.publish(&Recipe::healthy("1.1.0"), "1.1.0").await;
-    let (release, url) = published.unwrap();
+    let (release, url) = cluster.publish_healthy("1.1.0", "1.1.0").await;
     let mut body = scenarios::plan_body(&cluster, &release, &url, RollbackAll);
     body["strategy"]["deadlines"]["stop"] = json!("1s");
     let plan = cluster.api.start_plan(&body, "stop").await.unwrap();
@@ -156,9 +155,7 @@ async fn setup() -> Cluster {
     for host in &cluster.hosts {
         let remove_script = "test ! -e $0/remove || rm $1/.database.*";
         let hook = json!(["sh", "-c", remove_script, root, host.directory]);
-        let text = fs::read_to_string(host.config_path()).unwrap();
-        let text = text.replace("after_drain = []", &format!("after_drain = {hook}"));
-        fs::write(host.config_path(), text).unwrap();
+        host.edit_config("after_drain = []", &format!("after_drain = {hook}"));
     }
     // `place` is the databases' working directory.
     fs::create_dir(root.join("place")).unwrap();
@@ -306,8 +303,7 @@ async fn hard_fork_fails_if_a_host_is_unreachable() {
     let mut cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;
     let observer = stage::observe(&cluster).await;
     stage::create_scope_all(&cluster).await;
-    let published = cluster.publish(&Recipe::healthy("1.1.0"), "1.1.0").await;
-    let (release, url) = published.unwrap();
+    let (release, url) = cluster.publish_healthy("1.1.0", "1.1.0").await;
     let mut body = scenarios::plan_body(&cluster, &release, &url, RollbackAll);
     body["strategy"]["hard_fork"] = json!(true);
     let deadlines = &mut body["strategy"]["deadlines"];

@@ -8,10 +8,9 @@ use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::cluster::cleanup::kill_processes_under;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
+use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli};
 use aegis_updates_testbed::support::http::request;
 use aegis_updates_testbed::support::programs::assert_prints;
-use aegis_updates_testbed::support::release::reference_node;
 use aegis_updates_testbed::support::wait::wait_until;
 use rustix::process::Signal;
 use serde_json::json;
@@ -46,29 +45,8 @@ async fn poll_versions(
 
 /// Publishes the release, and rolls it out as a hard fork.
 async fn roll(cluster: &Cluster, recipe: Recipe, extra_flags: &[&str]) -> std::process::Output {
-    let (origin, version) = (cluster.origin.as_ref().unwrap(), recipe.version.clone());
-    let release = recipe
-        .build(&reference_node(), &origin.path(&version))
-        .await;
-    let (url, sha256) = (origin.url(&version), release.unwrap().sha256);
-    let roll = [
-        "--yes",
-        "roll",
-        "--verify-deadline",
-        "5s",
-        &version,
-        "--url",
-        &url,
-        "--sha256",
-        &sha256,
-        "--hard-fork",
-    ];
-    run_cli(
-        cluster,
-        "n3",
-        &[&roll, &FAST_ROLL_FLAGS[..], extra_flags].concat(),
-    )
-    .await
+    let flags = [&["--verify-deadline", "5s", "--hard-fork"], extra_flags].concat();
+    stage::roll(cluster, "n3", &recipe, &flags).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -114,8 +92,7 @@ pub async fn reboot(cluster: &mut Cluster, name: &str) {
     let host = cluster.host_mut(name).unwrap();
     host.kill().await.unwrap();
     kill_processes_under(&host.directory);
-    cluster.start_daemon(name).unwrap();
-    cluster.wait_for_api(name).await.unwrap();
+    cluster.start_and_wait(name).await;
 }
 
 /// Freezes n1's old database so that it cannot stop, and meanwhile reboots n2, which has already
@@ -128,13 +105,7 @@ async fn rebooted_host_waits_until_all_old_databases_stop() {
     // n1's drain hook freezes its database.
     let frozen_pid = observer.observations().running("n1").unwrap().instance.pid;
     let hook = json!(["sh", "-c", format!("kill -STOP {frozen_pid}")]);
-    let path = cluster.hosts[0].config_path();
-    let text = std::fs::read_to_string(&path).unwrap();
-    std::fs::write(
-        path,
-        text.replace("after_drain = []", &format!("after_drain = {hook}")),
-    )
-    .unwrap();
+    cluster.hosts[0].edit_config("after_drain = []", &format!("after_drain = {hook}"));
     let rolled = roll(
         &cluster,
         Recipe::healthy("1.1.0"),

@@ -11,7 +11,9 @@ use std::process::Stdio;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::cluster::cleanup::processes_under;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, kill, run_cli, run_cli_ok};
+use aegis_updates_testbed::stage::{
+    WAIT_TIMEOUT, kill, run_cli, run_cli_ok, run_plan, run_plan_ok,
+};
 use aegis_updates_testbed::support::http::request;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -19,6 +21,7 @@ use tokio::process::Child;
 use tokio::time::timeout;
 
 use crate::data_loss::assert_output;
+use crate::roll_tracker::NAMES;
 
 /// Returns the PID of a host's database, and its command line and environment as one string.
 pub fn database_process(cluster: &Cluster, node: &str) -> Option<(u32, String)> {
@@ -46,20 +49,11 @@ async fn drained_node_stays_out_of_rotation_across_reboot() {
     let mut cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     let drain = ["--reason", "a new kernel", "--yes", "node", "drain", "n2"];
-    let drained = run_cli(&cluster, "n1", &[&drain, &FAST_ROLL_FLAGS[..]].concat()).await;
-    assert!(drained.status.success(), "{drained:?}");
+    run_plan_ok(&cluster, "n1", &drain).await;
     assert!(!is_ready(&cluster, "n2").await);
 
     // Simulate a reboot: kill the daemon and the database, then restart the daemon.
-    let (before, _) = database_process(&cluster, "n2").unwrap();
-    cluster.host_mut("n2").unwrap().kill().await.unwrap();
-    kill(before);
-    cluster.start_daemon("n2").unwrap();
-    wait_for(WAIT_TIMEOUT, "n2's database has restarted", async || {
-        let (pid, _) = database_process(&cluster, "n2")?;
-        (pid != before).then_some(())
-    })
-    .await;
+    reboot_n2(&mut cluster).await;
     stage::wait_all_healthy(&cluster, &observer).await;
     assert!(!is_ready(&cluster, "n2").await);
     let status = run_cli(&cluster, "n3", &["status"]).await;
@@ -94,7 +88,7 @@ async fn drained_node_stays_out_of_rotation_across_reboot() {
     assert_can_stop_succeeds(can_stop_process).await;
 
     // `node logs` reads another host's log, and replaces control characters.
-    let log = cluster.host("n2").unwrap().directory.join("database.log");
+    let log = cluster.path("n2", "database.log");
     let mut log = fs::File::options().append(true).open(log).unwrap();
     writeln!(log, "only n2 wrote \x1b[2J this").unwrap();
     let logs = run_cli(&cluster, "n1", &["node", "logs", "n2"]).await;
@@ -103,7 +97,7 @@ async fn drained_node_stays_out_of_rotation_across_reboot() {
 
     // `can-stop` also blocks while n2's daemon is stopped, as during a package upgrade. It may be
     // the leader.
-    cluster.host_mut("n2").unwrap().stop().await.unwrap();
+    cluster.stop_daemon("n2").await;
     let can_stop_process = spawn_blocked_can_stop(&cluster, "n3").await;
     cluster.start_daemon("n2").unwrap();
     assert_can_stop_succeeds(can_stop_process).await;
@@ -139,21 +133,13 @@ async fn assert_can_stop_succeeds(can_stop_process: Child) {
 }
 
 /// Rewrites every host's configuration file with `edit_config`, and runs `restart`.
-pub async fn restart(
-    cluster: &Cluster,
-    edit_config: impl Fn(&str) -> String,
-) -> std::process::Output {
+async fn restart(cluster: &Cluster, edit_config: impl Fn(&str) -> String) -> std::process::Output {
     for host in &cluster.hosts {
         let path = host.config_path();
         let text = fs::read_to_string(&path).unwrap();
         fs::write(&path, edit_config(&text)).unwrap();
     }
-    run_cli(
-        cluster,
-        "n1",
-        &[&["--yes", "restart"], &FAST_ROLL_FLAGS[..]].concat(),
-    )
-    .await
+    run_plan(cluster, "n1", &["--yes", "restart"]).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -161,19 +147,7 @@ pub async fn restart(
 async fn restart_applies_new_settings_and_reverts_bad_ones() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
-    let section_header = "[database.environment]\n";
-    let add_setting = |text: &str| {
-        text.replace(
-            section_header,
-            &format!("{section_header}SETTING = \"new\"\n"),
-        )
-    };
-    let output = restart(&cluster, add_setting).await;
-    assert!(output.status.success(), "{output:?}");
-    for host in ["n1", "n2", "n3"] {
-        let (_, invocation) = database_process(&cluster, host).unwrap();
-        assert!(invocation.contains("SETTING=new"), "{invocation}");
-    }
+    restart_with_new_settings(&cluster).await;
 
     // The database cannot start with this flag, so the previous settings are restored.
     let add_unknown_flag =
@@ -186,4 +160,34 @@ async fn restart_applies_new_settings_and_reverts_bad_ones() {
         assert!(invocation.contains("SETTING=new"), "{invocation}");
         assert!(!invocation.contains("--no-such-thing"), "{invocation}");
     }
+}
+
+/// Adds a variable to each database's environment, and checks that a restart applies it.
+pub async fn restart_with_new_settings(cluster: &Cluster) {
+    let section_header = "[database.environment]\n";
+    let add_setting = |text: &str| {
+        text.replace(
+            section_header,
+            &format!("{section_header}SETTING = \"new\"\n"),
+        )
+    };
+    let result = restart(cluster, add_setting).await;
+    assert!(result.status.success(), "{result:?}");
+    for name in NAMES {
+        let (_, started_with) = database_process(cluster, name).unwrap();
+        assert!(started_with.contains("SETTING=new"), "{started_with}");
+    }
+}
+
+/// Kills n2's daemon and database, and waits until a new daemon has started the database.
+pub async fn reboot_n2(cluster: &mut Cluster) {
+    let (before, _) = database_process(cluster, "n2").unwrap();
+    cluster.kill_daemon("n2").await;
+    kill(before);
+    cluster.start_daemon("n2").unwrap();
+    wait_for(WAIT_TIMEOUT, "n2's database has restarted", async || {
+        let (pid, _) = database_process(cluster, "n2")?;
+        (pid != before).then_some(())
+    })
+    .await;
 }

@@ -9,7 +9,7 @@ use aegis_updates_testbed::ports::Port;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli, run_cli_ok};
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::inputs::run_cases;
 use crate::rounds::host_faults::FAKETIME;
@@ -24,13 +24,6 @@ fn change_peer_address(host: &mut Host) -> String {
     assert!(text.contains(&old_address), "{text}");
     std::fs::write(host.config_path(), text.replace(&old_address, &new_address)).unwrap();
     new_address
-}
-
-/// Creates a join token, which also proves that the cluster accepts writes.
-async fn create_join_token(cluster: &Cluster, key: &str) -> Value {
-    let (path, body) = ("/cluster/join-tokens", json!({}));
-    let response = cluster.api.post(path, &body, key, WAIT_TIMEOUT).await;
-    response.unwrap()
 }
 
 /// Waits until the cluster state records this peer address for the member.
@@ -53,15 +46,14 @@ async fn wait_for_peer_address(cluster: &Cluster, name: &str, address: &str) {
 async fn member_with_new_address_counts_toward_quorum() {
     let mut cluster = stage::cluster().await;
     let leader = cluster.leader().await.unwrap();
-    let moved = cluster.names().into_iter().find(|name| *name != leader);
-    let moved = moved.unwrap();
-    cluster.host_mut(&moved).unwrap().stop().await.unwrap();
+    let moved = cluster.others(&leader).remove(0);
+    cluster.stop_daemon(&moved).await;
     let address = change_peer_address(cluster.host_mut(&moved).unwrap());
     cluster.start_daemon(&moved).unwrap();
     wait_for_peer_address(&cluster, &moved, &address).await;
     // With the leader down, the majority needs the moved member.
-    cluster.host_mut(&leader).unwrap().kill().await.unwrap();
-    create_join_token(&cluster, "after").await;
+    cluster.kill_daemon(&leader).await;
+    cluster.create_join_token("after").await;
 }
 
 /// After every address changes, running `cluster moved` on one host for each other node restores
@@ -85,7 +77,7 @@ async fn cluster_moved_reconnects_hosts_after_all_addresses_change() {
     for (name, address) in names.iter().zip(&addresses).skip(1) {
         run_cli_ok(&cluster, &names[0], &["cluster", "moved", name, address]).await;
     }
-    create_join_token(&cluster, "after").await;
+    cluster.create_join_token("after").await;
     for (name, address) in names.iter().zip(&addresses) {
         wait_for_peer_address(&cluster, name, address).await;
     }
@@ -106,17 +98,9 @@ async fn new_host_joins_after_first_host_is_lost() {
         names.all(|name| has_ca_key(&root.join(name)))
     })
     .await;
-    cluster.host_mut("n1").unwrap().kill().await.unwrap();
+    cluster.kill_daemon("n1").await;
     std::fs::remove_dir_all(root.join("n1/updater")).unwrap();
-    let member = cluster.host("n2").unwrap().ports.api.address();
-    wait_for(WAIT_TIMEOUT, "n1 is removed", async || {
-        let path = "/cluster/members/n1";
-        let removed = cluster
-            .api
-            .request(&member, "DELETE", path, None, Some("remove"));
-        removed.await.ok()?.status.is_success().then_some(())
-    })
-    .await;
+    stage::remove_member(&cluster, "n1").await;
 
     add_host(&mut cluster, "n4").await;
     wait_for_voters(&cluster, 3).await;
@@ -137,19 +121,13 @@ async fn add_host(cluster: &mut Cluster, name: &str) {
 /// Runs `cluster join` on the host as documented, and starts its daemon.
 async fn join_cluster(cluster: &mut Cluster, name: &str) {
     let host = cluster.host(name).unwrap();
-    let (file, config) = (host.directory.join("join-token"), host.config_path());
-    let token = create_join_token(cluster, &format!("join-{name}")).await;
-    std::fs::write(&file, token["secret"].as_str().unwrap()).unwrap();
-    let (config, file) = (config.to_str().unwrap(), file.to_str().unwrap());
-    let join = [
-        "cluster",
-        "join",
-        "--config",
-        config,
-        "--join-token-file",
-        file,
-    ];
-    run_cli_ok(cluster, name, &join).await;
+    let token = cluster.create_join_token(&format!("join-{name}")).await;
+    let secret = token["secret"].as_str().unwrap();
+    let joined = host
+        .join(stage::command(cluster, name), secret)
+        .await
+        .unwrap();
+    assert!(joined.status.success(), "{joined:?}");
     cluster.start_daemon(name).unwrap();
 }
 
@@ -158,15 +136,10 @@ async fn removed_host_rejoins_without_database_restart() {
     let mut cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     wait_for_voters(&cluster, 3).await;
-    let database_instance = || {
-        observer
-            .observations()
-            .running("n2")
-            .map(|process| process.instance)
-    };
+    let database_instance = || observer.instance("n2");
     let before = database_instance();
     run_cli_ok(&cluster, "n3", &["cluster", "remove", "n2", "--yes"]).await;
-    cluster.host_mut("n2").unwrap().stop().await.unwrap();
+    cluster.stop_daemon("n2").await;
     join_cluster(&mut cluster, "n2").await;
     wait_for_voters(&cluster, 3).await;
     cluster.wait_for_api("n2").await.unwrap();
@@ -186,13 +159,13 @@ async fn rejoined_canary_keeps_its_labels_and_is_rolled_back() {
     let roll = "au node label n2 rack=r7; au node label n3 rack=r7; mint 1.1.0 a
         roll 1.1.0 --url $WEB/a --sha256 $(sha a) --nodes n2,n3 --canary 1 || says canary au status";
     run_cases(&cluster, &[("roll the canary", roll)]).await;
-    let response = cluster.api.get("/nodes/n2", WAIT_TIMEOUT).await.unwrap();
+    let response = cluster.get("/nodes/n2").await;
     let canary = if response["node"]["version"] == "1.1.0" {
         "n2"
     } else {
         "n3"
     };
-    cluster.host_mut(canary).unwrap().stop().await.unwrap();
+    cluster.stop_daemon(canary).await;
     let remove = format!("within 60 au cluster remove {canary}");
     run_cases(&cluster, &[("remove it", &remove)]).await;
     let data_dir = cluster.directory().join(canary).join("updater");
@@ -233,8 +206,8 @@ async fn cluster_recovers_from_single_survivor() {
         has_ca_key(&root.join("n3"))
     })
     .await;
-    create_join_token(&cluster, "before").await;
-    cluster.host_mut("n3").unwrap().kill().await.unwrap();
+    cluster.create_join_token("before").await;
+    cluster.kill_daemon("n3").await;
     let config = root.join("n3/config.toml");
     let recover = [
         "cluster",
@@ -250,12 +223,12 @@ async fn cluster_recovers_from_single_survivor() {
         "recovery must fail while the other members are up"
     );
     for lost in ["n1", "n2"] {
-        cluster.host_mut(lost).unwrap().kill().await.unwrap();
+        cluster.kill_daemon(lost).await;
         std::fs::remove_dir_all(root.join(lost).join("updater")).unwrap();
     }
     run_cli_ok(&cluster, "n3", &recover).await;
     cluster.start_daemon("n3").unwrap();
-    create_join_token(&cluster, "after").await;
+    cluster.create_join_token("after").await;
     for lost in ["n1", "n2"] {
         run_cli_ok(&cluster, "n3", &["cluster", "remove", lost, "--yes"]).await;
     }
@@ -263,7 +236,7 @@ async fn cluster_recovers_from_single_survivor() {
         add_host(&mut cluster, new).await;
     }
     wait_for_voters(&cluster, 3).await;
-    let response = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
+    let response = cluster.get("/cluster").await;
     // The incarnation starts at 1, and each recovery increments it.
     assert_eq!(response["incarnation"], 2);
 }
@@ -285,11 +258,7 @@ async fn cluster_replace_swaps_the_leader_for_a_new_member() {
     )
     .await;
     wait_for_voters(&cluster, 3).await;
-    let response = cluster
-        .api
-        .get("/cluster/members", WAIT_TIMEOUT)
-        .await
-        .unwrap();
+    let response = cluster.get("/cluster/members").await;
     let members = response["members"].as_array().unwrap();
     let role = |name: &str| {
         members
@@ -315,7 +284,7 @@ async fn cluster_restarts_after_400_days() {
     ];
     let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned()));
     for name in cluster.names() {
-        cluster.host_mut(&name).unwrap().stop().await.unwrap();
+        cluster.stop_daemon(&name).await;
     }
     cluster.tools.environment.extend(environment);
     for name in cluster.names() {

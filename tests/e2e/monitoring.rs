@@ -7,10 +7,9 @@ use std::process::{Child, Command, Stdio};
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::http::request;
 use aegis_updates_testbed::support::ports::{Port, lease};
-use aegis_updates_testbed::support::release::reference_node;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use serde_json::Value;
 
@@ -91,18 +90,8 @@ async fn every_dashboard_panel_has_data_after_rollback() {
     )
     .await;
     // Roll a release that never becomes healthy.
-    let origin = cluster.origin.as_ref().unwrap();
     let bad = Recipe::faulty("1.1.0", "never-healthy");
-    let release = bad.build(&reference_node(), &origin.path("1.1.0")).await;
-    let (url, sha256) = (origin.url("1.1.0"), release.unwrap().sha256);
-    let roll = ["--yes", "roll", "1.1.0", "--url", &url, "--sha256", &sha256];
-    let short_deadline = ["--verify-deadline", "8s"];
-    let failed_roll = run_cli(
-        &cluster,
-        "n2",
-        &[&roll[..], &short_deadline, &FAST_ROLL_FLAGS].concat(),
-    )
-    .await;
+    let failed_roll = stage::roll(&cluster, "n2", &bad, &["--verify-deadline", "8s"]).await;
     // Exit code 11: the update was rolled back.
     assert_eq!(failed_roll.status.code(), Some(11), "{failed_roll:?}");
 

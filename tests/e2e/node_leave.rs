@@ -20,14 +20,8 @@ async fn leave_removes_updater_files_and_keeps_database_running() {
     let mut cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     let leader = cluster.leader().await.unwrap();
-    let name = cluster.names().into_iter().find(|name| *name != leader);
-    let name = name.unwrap();
-    let database_instance = || {
-        observer
-            .observations()
-            .running(&name)
-            .map(|process| process.instance)
-    };
+    let name = cluster.others(&leader).remove(0);
+    let database_instance = || observer.instance(&name);
     let before = database_instance();
     stage::remove_member(&cluster, &name).await;
     let host = cluster.host(&name).unwrap();
@@ -43,7 +37,7 @@ async fn leave_removes_updater_files_and_keeps_database_running() {
     let refused = host.run(cluster.tools.command(), &leave).await.unwrap();
     assert_prints(&refused.stderr, &["stop the daemon on this host first"]);
 
-    cluster.host_mut(&name).unwrap().stop().await.unwrap();
+    cluster.stop_daemon(&name).await;
     let host = cluster.host(&name).unwrap();
     // The one file is the ownership marker, which names the cluster that manages the database.
     assert_eq!(updater_files(&host.directory).len(), 1);

@@ -47,12 +47,8 @@ async fn failing_receivers_do_not_delay_the_others() {
         "[notify]\nurl_file = {webhook:?}\nslack_url_file = {slack_url:?}\ncommand = [\"false\"]"
     );
     for host in &cluster.hosts {
-        let config = fs::read_to_string(host.config_path()).unwrap();
-        let with_proxy = config.replace(
-            "[origins]",
-            &format!("[origins]\nproxy = \"http://{address}\""),
-        );
-        fs::write(host.config_path(), with_proxy).unwrap();
+        let with_proxy = format!("[origins]\nproxy = \"http://{address}\"");
+        host.edit_config("[origins]", &with_proxy);
     }
     stage::configure(&mut cluster, "[notify]\ncommand = []", |_| notify.clone()).await;
     stage::observe(&cluster).await;
@@ -139,7 +135,7 @@ async fn host_that_dies_during_a_roll_is_reported() {
     let start = r#"mint 1.1.0 db; au roll 1.1.0 --url $WEB/db --sha256 $(sha db) --nodes n3 --drain-grace 0s --soak 10m --detach
         within 30 cmp db ${INSTALLED/\/n1\//\/n3\/}"#;
     run_cases(&cluster, &[("start", start)]).await;
-    cluster.host_mut("n3").unwrap().kill().await.unwrap();
+    cluster.kill_daemon("n3").await;
     run_cases(
         &cluster,
         &[(

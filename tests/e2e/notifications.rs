@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use aegis_updates_server::control::notifier::signature;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli_ok};
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_for;
 use axum::Router;
 use axum::extract::{Path, State};
@@ -88,21 +88,9 @@ async fn each_event_is_delivered_once_across_leader_changes() {
     })
     .await;
     stage::observe(&cluster).await;
-    let (release, url) = cluster
-        .publish(&Recipe::healthy("1.1.0"), "1.1.0")
-        .await
-        .unwrap();
-    let roll = [
-        "--yes",
-        "roll",
-        "1.1.0",
-        "--url",
-        &url,
-        "--sha256",
-        &release.sha256,
-    ];
     // Leadership changes during the roll, because the leader's node is updated too.
-    run_cli_ok(&cluster, "n2", &[&roll[..], &FAST_ROLL_FLAGS].concat()).await;
+    let rolled = stage::roll(&cluster, "n2", &Recipe::healthy("1.1.0"), &[]).await;
+    assert!(rolled.status.success(), "{rolled:?}");
 
     let deliveries = || shared.lock().unwrap().deliveries.clone();
     let find_completion = |is_accepted: bool| {
@@ -117,12 +105,7 @@ async fn each_event_is_delivered_once_across_leader_changes() {
         find_completion(false)
     })
     .await;
-    cluster
-        .host_mut(&rejected.sender)
-        .unwrap()
-        .kill()
-        .await
-        .unwrap();
+    cluster.kill_daemon(&rejected.sender).await;
     shared.lock().unwrap().killed_leader = Some(rejected.sender);
     let accepted = wait_for(
         WAIT_TIMEOUT,

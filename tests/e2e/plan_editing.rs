@@ -6,9 +6,10 @@
 use std::time::Duration;
 
 use aegis_updates_testbed::cluster::Cluster;
-use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli, run_cli_ok};
+use aegis_updates_testbed::stage::{
+    FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli, run_cli_ok, run_plan_ok,
+};
 use aegis_updates_testbed::support::programs::assert_contains;
 use aegis_updates_testbed::support::wait::wait_until;
 
@@ -28,22 +29,15 @@ async fn run_and_capture(cluster: &Cluster, arguments: &[&str]) -> (i32, String)
 async fn plan_edit_switches_hung_download_to_mirror() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
-    let published = cluster.publish(&Recipe::healthy("1.1.0"), "hangs").await;
-    let (release, url) = published.unwrap();
+    let (release, url) = cluster.publish_healthy("1.1.0", "hangs").await;
     let origin = cluster.origin.as_ref().unwrap();
     std::fs::copy(origin.path("hangs"), origin.path("mirror")).unwrap();
-    let create = ["plan", "create", "1.1.0", "--url", &url];
-    let create = [
-        &create[..],
-        &["--sha256", &release.sha256],
-        &FAST_ROLL_FLAGS[..],
-    ]
-    .concat();
-    run_cli_ok(&cluster, "n1", &create).await;
+    let create = release.arguments(&["plan", "create"], &url, &[]);
+    run_plan_ok(&cluster, "n1", &create).await;
     origin.block_downloads(Some("hangs"));
     run_cli_ok(&cluster, "n1", &["plan", "execute", "p-1"]).await;
     wait_until(WAIT_TIMEOUT, "every node is downloading", async || {
-        let response = cluster.api.get("/plans/p-1", WAIT_TIMEOUT).await.unwrap();
+        let response = cluster.get("/plans/p-1").await;
         let nodes = &response["plan"]["node_statuses"];
         ["n1", "n2", "n3"]
             .iter()
@@ -59,7 +53,7 @@ async fn plan_edit_switches_hung_download_to_mirror() {
     assert_eq!(code, 0, "{text}");
     // The timeout must be under 15 s, after which the hosts would abandon the first URL anyway.
     let has_staged = async || {
-        let response = cluster.api.get("/plans/p-1", WAIT_TIMEOUT).await.unwrap();
+        let response = cluster.get("/plans/p-1").await;
         response["plan"]["node_statuses"]["n1"] != "Staging"
     };
     wait_until(
@@ -85,13 +79,8 @@ async fn scope_cutover_and_rollback_by_name() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     stage::wait_all_healthy(&cluster, &observer).await;
-    let published = cluster.publish(&Recipe::healthy("1.1.0"), "server").await;
-    let (release, url) = published.unwrap();
-    let release_args = [
-        &["1.1.0", "--url", &url, "--sha256", &release.sha256],
-        &FAST_ROLL_FLAGS[..],
-    ]
-    .concat();
+    let (release, url) = cluster.publish_healthy("1.1.0", "server").await;
+    let release_args = release.arguments(&[], &url, &FAST_ROLL_FLAGS);
     let assert_scope_version = async |version: &str| {
         let (_, text) = run_and_capture(&cluster, &["scope", "show", "search", "-o", "json"]).await;
         let response: serde_json::Value = serde_json::from_str(&text).unwrap();
@@ -132,18 +121,12 @@ async fn superseding_plan_inherits_nodes_and_deadlines() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     stage::wait_all_healthy(&cluster, &observer).await;
-    let published = cluster.publish(&Recipe::healthy("1.1.0"), "server").await;
-    let (release, url) = published.unwrap();
+    let (release, url) = cluster.publish_healthy("1.1.0", "server").await;
     // Create a plan with a wrong digest.
     let wrong_digest = "ab".repeat(32);
     let create = ["plan", "create", "1.1.0", "--url", &url, "--nodes", "n2"];
-    let create = [
-        &create[..],
-        &["--sha256", &wrong_digest],
-        &FAST_ROLL_FLAGS[..],
-    ]
-    .concat();
-    run_cli_ok(&cluster, "n1", &create).await;
+    let create = [&create[..], &["--sha256", &wrong_digest]].concat();
+    run_plan_ok(&cluster, "n1", &create).await;
     run_cli_ok(&cluster, "n1", &["scope", "set", "search", "--nodes", "n2"]).await;
     // `scope approve` finds the pending plan and asks for confirmation.
     let (_, text) =
@@ -155,7 +138,7 @@ async fn superseding_plan_inherits_nodes_and_deadlines() {
     run_cli_ok(&cluster, "n1", &supersede).await;
     let (_, text) = run_and_capture(&cluster, &["plan", "diff", "p-1", "p-2", "-o", "name"]).await;
     assert_eq!(text, "sha256\n");
-    let first = cluster.api.get("/plans/p-1", WAIT_TIMEOUT).await.unwrap();
+    let first = cluster.get("/plans/p-1").await;
     assert_eq!(first["plan"]["status"], "Cancelled");
     // Unlike the HTTP route, the CLI accepts a plan that has ended, so the command can be repeated.
     run_cli_ok(&cluster, "n1", &supersede).await;

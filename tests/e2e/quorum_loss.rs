@@ -12,7 +12,6 @@ use aegis_updates_core::plans::progress::Step;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::observations::Health;
 use aegis_updates_testbed::observer::Observer;
-use aegis_updates_testbed::process::ProcessInstance;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
@@ -101,9 +100,7 @@ async fn run_outage(mode: StopMode, outage: Outage) {
 
     // Take down the other two daemons. The remaining host must bring its database back on its own.
     let others = [order.updated.clone(), order.last.clone()];
-    let identities = others
-        .each_ref()
-        .map(|name| process_identity(&observer, name));
+    let identities = others.each_ref().map(|name| observer.instance(name));
     let lost_at = Instant::now();
     stop_daemons(&mut cluster, &others, mode).await;
     assert!(
@@ -122,9 +119,7 @@ async fn run_outage(mode: StopMode, outage: Outage) {
     })
     .await;
     assert_eq!(
-        others
-            .each_ref()
-            .map(|name| process_identity(&observer, name)),
+        others.each_ref().map(|name| observer.instance(name)),
         identities,
         "a database was restarted while its daemon was down"
     );
@@ -149,7 +144,7 @@ async fn run_outage(mode: StopMode, outage: Outage) {
     assert_all_run(&cluster, &observer, &release).await;
     if outage == Outage::Longer {
         let path = format!("/plans/{}", roll.plan);
-        let response = cluster.api.get(&path, WAIT_TIMEOUT).await.unwrap();
+        let response = cluster.get(&path).await;
         // `turned_for` is the API's name for the cause of a rollback.
         assert_eq!(response["plan"]["turned_for"], "quorum_lost");
     }
@@ -192,7 +187,7 @@ pub async fn stop_daemons(cluster: &mut Cluster, names: &[String], mode: StopMod
         .for_each(|pid| stage::signal(pid, signal));
     if mode == StopMode::Killed {
         for name in names {
-            cluster.host_mut(name).unwrap().kill().await.unwrap();
+            cluster.kill_daemon(name).await;
         }
     }
 }
@@ -261,10 +256,6 @@ fn is_healthy(observer: &Observer, name: &str) -> bool {
         observations.health_at(name, u64::MAX),
         Some(Health::Healthy { .. })
     )
-}
-
-fn process_identity(observer: &Observer, name: &str) -> Option<ProcessInstance> {
-    Some(observer.observations().running(name)?.instance)
 }
 
 async fn token_names(cluster: &Cluster) -> BTreeSet<String> {

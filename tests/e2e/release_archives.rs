@@ -7,11 +7,11 @@ use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::cluster::Options;
 use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, run_cli, run_cli_ok};
+use aegis_updates_testbed::stage::{run_cli, run_cli_ok, run_plan_ok};
 use aegis_updates_testbed::support::programs::assert_prints;
 use aegis_updates_testbed::support::release::reference_node;
 use aegis_updates_testbed::timings::Timings;
@@ -85,19 +85,13 @@ async fn rolls_from_an_archived_repository() {
     .await;
     let installed = |host: usize| fs::read(cluster.hosts[host].install_path()).unwrap();
     // Roll 1.1.0 directly from the repository's archive.
-    let roll = [
-        &["--yes", "roll", "1.1.0", "--file", &archive_path],
-        &FAST_ROLL_FLAGS[..],
-    ]
-    .concat();
-    let rolled = run_cli(&cluster, "n2", &roll).await;
-    assert!(rolled.status.success(), "{rolled:?}");
+    let roll = ["--yes", "roll", "1.1.0", "--file", &archive_path];
+    run_plan_ok(&cluster, "n2", &roll).await;
     let expected_binary = fs::read(&release_1_1).unwrap();
     assert!((0..3).all(|host| installed(host) == expected_binary));
     // This release was imported on n2, and no member can fetch it from the origin.
-    let roll = [&["--yes", "roll", "1.2.0"], &FAST_ROLL_FLAGS[..]].concat();
-    let rolled = run_cli(&cluster, "n3", &roll).await;
-    assert!(rolled.status.success(), "{rolled:?}");
+    let roll = ["--yes", "roll", "1.2.0"];
+    run_plan_ok(&cluster, "n3", &roll).await;
     let expected_binary = fs::read(&release_1_2).unwrap();
     assert!((0..3).all(|host| installed(host) == expected_binary));
 }
@@ -123,13 +117,8 @@ async fn rolls_an_archive_given_only_its_url() {
     fs::write(origin.path("SHA256SUMS"), format!("{digest}  {name}\n")).unwrap();
 
     let url = origin.url(name);
-    let roll = [
-        &["--yes", "roll", "1.1.0", "--url", &url],
-        &FAST_ROLL_FLAGS[..],
-    ]
-    .concat();
-    let rolled = run_cli(&cluster, "n2", &roll).await;
-    assert!(rolled.status.success(), "{rolled:?}");
+    let roll = ["--yes", "roll", "1.1.0", "--url", &url];
+    run_plan_ok(&cluster, "n2", &roll).await;
     let installed = |host: usize| fs::read(cluster.hosts[host].install_path()).unwrap();
     let expected_binary = fs::read(&program).unwrap();
     assert!((0..3).all(|host| installed(host) == expected_binary));
@@ -142,19 +131,16 @@ async fn rolls_an_archive_given_only_its_url() {
 async fn directory_release_installs_and_rolls_back_as_a_unit() {
     // Each host's `current` is a symlink to its release directory. The file `words` in it holds the
     // version.
-    let use_release_link = |host: &mut Host| {
+    let mut use_release_link = |host: &mut Host| {
         let release = host.directory.join("aegis-1.0.0");
         fs::create_dir_all(release.join("bin")).unwrap();
         fs::write(release.join("words"), "1.0.0").unwrap();
         let link = host.directory.join("current");
         symlink("aegis-1.0.0", &link).unwrap();
         host.release_link = Some(link);
-        Ok(())
     };
-    let (tools, installed) = (stage::tools(Timings::DEMO), Recipe::healthy("1.0.0"));
-    let cluster = Cluster::form_customized(tools, &installed, use_release_link)
-        .await
-        .unwrap();
+    let options = Options::default().customize(&mut use_release_link);
+    let cluster = stage::form(stage::tools(Timings::DEMO), options).await;
     stage::observe(&cluster).await;
     let origin = cluster.origin.as_ref().unwrap();
     // Publish an archive of the new release directory.
@@ -201,8 +187,7 @@ async fn directory_release_installs_and_rolls_back_as_a_unit() {
     let set = ["--yes", "cluster", "set", "--release-source", &source];
     run_cli_ok(&cluster, "n1", &set).await;
     let roll = ["--yes", "roll", "1.1.0"];
-    let rolled = run_cli(&cluster, "n2", &[&roll[..], &FAST_ROLL_FLAGS[..]].concat()).await;
-    assert!(rolled.status.success(), "{rolled:?}");
+    run_plan_ok(&cluster, "n2", &roll).await;
     assert_eq!(marker_contents(), ["1.1.0"; 3]);
     run_cli_ok(&cluster, "n3", &["--yes", "rollback"]).await;
     assert_eq!(marker_contents(), ["1.0.0"; 3]);
@@ -228,8 +213,7 @@ async fn peer_fetch_skips_corrupt_copy_while_origin_is_down() {
     }
     origin.stop().await;
     let roll = ["--yes", "roll", "1.1.0", "--url", &url, "--sha256", &digest];
-    let rolled = run_cli(&cluster, "n1", &[&roll[..], &FAST_ROLL_FLAGS[..]].concat()).await;
-    assert!(rolled.status.success(), "{rolled:?}");
+    run_plan_ok(&cluster, "n1", &roll).await;
     let installed = |host: usize| fs::read(cluster.hosts[host].install_path()).unwrap();
     assert!((0..3).all(|host| installed(host) == intact));
 }

@@ -3,7 +3,7 @@
 
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, run_cli, run_cli_ok};
+use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, run_cli, run_cli_ok, run_plan_ok};
 use aegis_updates_testbed::support::programs::{assert_contains, assert_prints};
 use aegis_updates_testbed::support::release::reference_node;
 
@@ -35,9 +35,8 @@ async fn uploaded_binary_rolls_without_an_origin() {
     run_cli_ok(&cluster, "n2", &["release", "upload", "1.1.0", &file]).await;
     let listed = run_cli(&cluster, "n1", &["release", "list"]).await;
     assert_prints(&listed.stderr, &["uploaded: 1.1.0 ("]);
-    let roll = [&["--yes", "roll", "1.1.0"], &FAST_ROLL_FLAGS[..]].concat();
-    let rolled = run_cli(&cluster, "n3", &roll).await;
-    assert!(rolled.status.success(), "{rolled:?}");
+    let roll = ["--yes", "roll", "1.1.0"];
+    run_plan_ok(&cluster, "n3", &roll).await;
     let installed = |host: usize| std::fs::read(cluster.hosts[host].install_path()).unwrap();
     let uploaded_binary = std::fs::read(&binary).unwrap();
     assert!((0..3).all(|host| installed(host) == uploaded_binary));

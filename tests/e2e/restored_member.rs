@@ -11,7 +11,6 @@ use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::http::request_with_headers;
 use aegis_updates_testbed::support::wait::wait_until;
-use serde_json::{Value, json};
 
 /// The entries of the data directory to back up. The files that the running supervisor uses are
 /// excluded.
@@ -33,15 +32,8 @@ fn log_contains(host: &Host, text: &str) -> bool {
     log.contains(text)
 }
 
-/// Creates a join token with this idempotency key, and returns the response.
-pub async fn create_join_token(cluster: &Cluster, key: &str) -> Value {
-    let (path, body) = ("/cluster/join-tokens", json!({}));
-    let response = cluster.api.post(path, &body, key, WAIT_TIMEOUT).await;
-    response.unwrap()
-}
-
 pub async fn voter_count(cluster: &Cluster) -> usize {
-    let response = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
+    let response = cluster.get("/cluster").await;
     response["voters"].as_array().unwrap().len()
 }
 
@@ -52,31 +44,21 @@ async fn member_restored_from_old_backup_rejoins_without_losing_writes() {
     let leader = cluster.leader().await.unwrap();
     let others = cluster.names().into_iter().filter(|name| *name != leader);
     let [other_follower, restored] = <[String; 2]>::try_from(others.collect::<Vec<_>>()).unwrap();
-    let database_instance = || {
-        observer
-            .observations()
-            .running(&restored)
-            .map(|process| process.instance)
-    };
+    let database_instance = || observer.instance(&restored);
     let before = database_instance();
-    let data = cluster.host(&restored).unwrap().directory.join("updater");
+    let data = cluster.path(&restored, "updater");
     let backup = data.with_file_name("backup");
 
     // Take the backup.
-    cluster.host_mut(&restored).unwrap().stop().await.unwrap();
+    cluster.stop_daemon(&restored).await;
     copy_member_data(&data, &backup);
     cluster.start_daemon(&restored).unwrap();
     // With the second follower stopped, this write needs the acknowledgement of the member whose
     // backup is then restored.
-    cluster
-        .host_mut(&other_follower)
-        .unwrap()
-        .stop()
-        .await
-        .unwrap();
-    let acknowledged = create_join_token(&cluster, "kept").await;
+    cluster.stop_daemon(&other_follower).await;
+    let acknowledged = cluster.create_join_token("kept").await;
     // Restore the backup, which lacks that write. The daemon must notice.
-    cluster.host_mut(&restored).unwrap().stop().await.unwrap();
+    cluster.stop_daemon(&restored).await;
     copy_member_data(&backup, &data);
     cluster.start_daemon(&restored).unwrap();
     let host = cluster.host(&restored).unwrap();
@@ -106,28 +88,18 @@ async fn member_restored_from_old_backup_rejoins_without_losing_writes() {
     cluster.start_daemon(&other_follower).unwrap();
     // Repeating the write with its idempotency key returns the original token, so it was not lost.
     assert_eq!(
-        create_join_token(&cluster, "kept").await["id"],
+        cluster.create_join_token("kept").await["id"],
         acknowledged["id"]
     );
     assert_eq!(cluster.unexpected_daemon_exit(), None);
 
     // Remove the member and join it again, as the log instructs.
     stage::remove_member(&cluster, &restored).await;
-    cluster.host_mut(&restored).unwrap().stop().await.unwrap();
+    cluster.stop_daemon(&restored).await;
     let host = cluster.host(&restored).unwrap();
-    let file = host.directory.join("join-token");
-    let token = create_join_token(&cluster, "join-anew").await;
-    std::fs::write(&file, token["secret"].as_str().unwrap()).unwrap();
-    let config = host.config_path();
-    let arguments = [
-        "cluster",
-        "join",
-        "--config",
-        config.to_str().unwrap(),
-        "--join-token-file",
-        file.to_str().unwrap(),
-    ];
-    let joined = host.run(cluster.tools.command(), &arguments).await.unwrap();
+    let token = cluster.create_join_token("join-anew").await;
+    let secret = token["secret"].as_str().unwrap();
+    let joined = host.join(cluster.tools.command(), secret).await.unwrap();
     assert!(joined.status.success(), "{joined:?}");
     cluster.start_daemon(&restored).unwrap();
     wait_until(WAIT_TIMEOUT, "the member is a voter again", async || {

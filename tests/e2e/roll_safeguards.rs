@@ -11,7 +11,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli, run_cli_ok};
+use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, run_cli, run_cli_ok};
 use aegis_updates_testbed::support::prerequisites::require_program;
 use aegis_updates_testbed::support::programs::assert_contains;
 use tokio::process::Command;
@@ -145,7 +145,7 @@ async fn irreversible_roll_takes_backups_and_can_be_superseded() {
             && output.contains("rollback p-1 --restore"),
         "{output}"
     );
-    let snapshots = cluster.api.get("/snapshots", WAIT_TIMEOUT).await.unwrap();
+    let snapshots = cluster.get("/snapshots").await;
     for (number, host) in cluster.hosts.iter().enumerate() {
         let backup = snapshots["snapshots"][0]["backups"][&host.name].as_str();
         assert!(

@@ -12,7 +12,7 @@ use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::{Journal, Record};
 use aegis_updates_testbed::observations::Health;
 use aegis_updates_testbed::observer::Observer;
-use aegis_updates_testbed::releases::{Recipe, Release};
+use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::{scenarios, stage};
@@ -52,12 +52,10 @@ pub struct Roll {
 impl Roll {
     /// Publishes 1.1.0, and starts a plan that rolls it out to all nodes.
     pub async fn begin(cluster: &Cluster) -> Self {
-        let published = cluster.publish(&Recipe::healthy("1.1.0"), "1.1.0").await;
-        let (new, url) = published.unwrap();
+        let (new, url) = cluster.publish_healthy("1.1.0", "1.1.0").await;
         let mut body = scenarios::plan_body(cluster, &new, &url, OnNodeFailure::RollbackNode);
         body["strategy"]["rollback_notice"] = json!(ROLLBACK_NOTICE);
-        let mut journal = Journal::new(cluster.api.clone());
-        journal.fetch_new().await.unwrap();
+        let journal = Journal::read(&cluster.api).await.unwrap();
         let first_record = journal.records.len();
         let from_ms = cluster.tools.clock.now_ms();
         let plan = cluster.api.start_plan(&body, "create").await.unwrap();
@@ -134,21 +132,11 @@ impl Roll {
     /// Waits until the plan ends or pauses, and returns its status.
     pub async fn wait_for_end(&mut self) -> String {
         let plan = self.plan;
-        let is_plan_end = move |fact: &Fact| match fact {
-            Fact::PlanStatus {
-                plan: plan_id, to, ..
-            } if *plan_id == plan => {
-                ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"].contains(&to.as_str())
-            }
-            _ => false,
-        };
+        let is_plan_end = |fact: &Fact| stage::plan_end(fact, plan).is_some();
         let record = self
             .wait_for_fact_within(CRASH_COOLDOWN + WAIT_TIMEOUT, "the plan ends", is_plan_end)
             .await;
-        match record.fact {
-            Fact::PlanStatus { to, .. } => to,
-            other => panic!("unexpected fact: {other:?}"),
-        }
+        stage::plan_end(&record.fact, plan).unwrap().0
     }
 
     /// Waits until the plan ends or pauses, and asserts its status. A failure lists the newest facts

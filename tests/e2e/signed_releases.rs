@@ -19,7 +19,7 @@ use crate::roll_tracker::NAMES;
 use crate::signed_repository::SignedRepository;
 
 /// Runs `release trust` with this root file, for the repository `name` at the origin.
-pub async fn trust_repository(
+async fn trust_repository(
     cluster: &Cluster,
     host_name: &str,
     root: &str,
@@ -65,8 +65,7 @@ async fn signed_release_rolls_by_version_and_can_be_revoked() {
     // Sign a release, trust its repository, and roll it by version alone.
     let repository = SignedRepository::new(&cluster, "releases").await;
     let signed_binary = repository.sign("1.1.0").await;
-    let trust_output = trust_repository(&cluster, "n1", &repository.root(), "releases").await;
-    assert!(trust_output.status.success(), "{trust_output:?}");
+    trust_releases(&cluster, &repository).await;
     let origin = cluster.origin.as_ref().unwrap();
     let before = origin.bytes_sent();
     let (succeeded, output) = roll(&cluster, "n2", &["1.1.0"]).await;
@@ -190,8 +189,7 @@ async fn release_is_prefetched_before_its_activation_time() {
     let signed_binary = repository.sign_with("1.1.0", &not_before_flags).await;
     let origin = cluster.origin.as_ref().unwrap();
     let before = origin.bytes_sent();
-    let trust_output = trust_repository(&cluster, "n1", &repository.root(), "releases").await;
-    assert!(trust_output.status.success(), "{trust_output:?}");
+    trust_releases(&cluster, &repository).await;
     // This update window is always open, so only `--not-before` delays the roll.
     let set_window = ["--yes", "policy", "set", "--window", "daily 00:00-00:00"];
     run_cli_ok(&cluster, "n2", &set_window).await;
@@ -258,14 +256,13 @@ async fn release_is_prefetched_before_its_activation_time() {
 /// Without any `roll` command, the cluster installs a signed release and rolls it back when it is
 /// revoked.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "two rolls at an operator's pace take five minutes: cargo test --test e2e hours -- --ignored"]
+#[ignore = "two rolls at an operator's pace take five minutes: cargo xtask suites window-hours"]
 async fn cluster_follows_repository_within_window_hours() {
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
     let repository = SignedRepository::new(&cluster, "releases").await;
     repository.sign("1.1.0").await;
-    let trust_output = trust_repository(&cluster, "n1", &repository.root(), "releases").await;
-    assert!(trust_output.status.success(), "{trust_output:?}");
+    trust_releases(&cluster, &repository).await;
     // This update window is always open.
     let set_window = ["--yes", "policy", "set", "--window", "daily 00:00-00:00"];
     run_cli_ok(&cluster, "n2", &set_window).await;
@@ -294,14 +291,11 @@ async fn compromised_host_cannot_distribute_a_binary() {
     let permissive_config = text.replace("allow_unsigned = false", "allow_unsigned = true");
     assert_ne!(text, permissive_config);
     std::fs::write(&config_file, permissive_config).unwrap();
-    cluster.host_mut("n3").unwrap().stop().await.unwrap();
-    cluster.start_daemon("n3").unwrap();
-    cluster.wait_for_api("n3").await.unwrap();
+    cluster.restart_daemon("n3").await;
 
     let repository = SignedRepository::new(&cluster, "releases").await;
     let signed_binary = repository.sign("1.1.0").await;
-    let trust_output = trust_repository(&cluster, "n1", &repository.root(), "releases").await;
-    assert!(trust_output.status.success(), "{trust_output:?}");
+    trust_releases(&cluster, &repository).await;
     // Wait until every host has stored the root.
     wait_until(WAIT_TIMEOUT, "every host has stored the root", async || {
         let mut hosts = cluster.hosts.iter();
@@ -365,4 +359,10 @@ async fn compromised_host_cannot_distribute_a_binary() {
     }
     assert_eq!(versions(&summary(&cluster).await), ["1.0.0"; 3]);
     assert!(signed_binary.exists());
+}
+
+/// Makes the cluster trust the repository `releases`.
+pub async fn trust_releases(cluster: &Cluster, repository: &SignedRepository<'_>) {
+    let output = trust_repository(cluster, "n1", &repository.root(), "releases").await;
+    assert!(output.status.success(), "{output:?}");
 }

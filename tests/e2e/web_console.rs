@@ -224,7 +224,7 @@ async fn console_shows_a_failure_findings_and_a_dead_host() {
     assert!(!details.contains("last log lines"), "{details}");
     browser.screenshot("failed-plan").await;
 
-    cluster.host_mut("n3").unwrap().kill().await.unwrap();
+    cluster.kill_daemon("n3").await;
     follow_link(&browser, "#", "1 unknown").await;
     let is_marked = "!!document.querySelector('.unreachable a[href=\"#node/n3\"]')";
     wait_until(Duration::from_secs(60), "n3 is marked", async || {

@@ -26,22 +26,9 @@ pub async fn create_token(cluster: &Cluster, id: &str, extra_flags: &[&str]) -> 
 pub async fn roll(cluster: &Cluster, recipe: &Recipe, flags: &[&str]) -> Option<i32> {
     let version = &recipe.version;
     let (release, url) = cluster.publish(recipe, version).await.unwrap();
-    let roll_arguments = [
-        "--yes",
-        "roll",
-        version,
-        "--url",
-        &url,
-        "--sha256",
-        &release.sha256,
-    ];
     let timing_flags = ["--drain-grace", "1500ms", "--ready-settle", "300ms"];
-    let output = run_cli(
-        cluster,
-        "n1",
-        &[&roll_arguments[..], &timing_flags, flags].concat(),
-    )
-    .await;
+    let arguments = release.roll_arguments(&url, &[&timing_flags, flags].concat());
+    let output = run_cli(cluster, "n1", &arguments).await;
     println!("{}", String::from_utf8_lossy(&output.stderr));
     output.status.code()
 }

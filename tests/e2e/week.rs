@@ -10,21 +10,19 @@ use std::time::Duration;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::haproxy::Haproxy;
-use aegis_updates_testbed::load::{self, Load, Outcome};
-use aegis_updates_testbed::load_balancer::LoadBalancer as _;
+use aegis_updates_testbed::load::{self, Outcome};
 use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::releases::Recipe;
-use aegis_updates_testbed::scenario_run::{CONNECTIONS, RATE_PER_S};
+use aegis_updates_testbed::scenario_run::start_load;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, kill, run_cli};
-use aegis_updates_testbed::support::release::reference_node;
+use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use serde_json::Value;
 
-use crate::maintenance::{database_process, restart};
+use crate::maintenance::{database_process, reboot_n2, restart_with_new_settings};
 use crate::monitoring::Prometheus;
 use crate::roll_tracker::NAMES;
-use crate::signed_releases::{summary, trust_repository, versions};
+use crate::signed_releases::{summary, trust_releases, versions};
 use crate::signed_repository::SignedRepository;
 
 /// How often HAProxy asks each daemon whether its database is ready. Much shorter than the time
@@ -80,21 +78,8 @@ async fn week_of_operations_fails_no_request() {
     let observer = stage::observe(&cluster).await;
     // Send traffic through HAProxy for the whole test.
     let haproxy = Haproxy::start(&cluster, AGENT_CHECK_INTERVAL).expect("HAProxy is installed");
-    let all_in_rotation = async || haproxy.in_rotation().len() == NAMES.len();
-    wait_until(
-        WAIT_TIMEOUT,
-        "every database is in rotation",
-        all_in_rotation,
-    )
-    .await;
-    let load_config = load::LoadConfig {
-        balancer: haproxy.address(),
-        connections: CONNECTIONS,
-        rate_per_s: RATE_PER_S,
-        write_every: load::WRITE_EVERY,
-        prefix: "week".to_owned(),
-    };
-    let load = Load::start(&load_config, cluster.tools.clock);
+    let load = start_load(&cluster, &haproxy, "week", load::WRITE_EVERY);
+    let load = load.await.unwrap();
 
     hold_during_incident(&cluster).await;
     drain_and_reboot(&mut cluster, &observer).await;
@@ -164,16 +149,9 @@ fn set_failed_orders(cluster: &Cluster, count: u32) {
 
 /// Builds and publishes a release, runs `roll`, and asserts the exit code. Returns the output.
 async fn roll(cluster: &Cluster, code: i32, recipe: Recipe, flags: &[&str]) -> String {
-    let (origin, version) = (cluster.origin.as_ref().unwrap(), &recipe.version);
-    let release = recipe.build(&reference_node(), &origin.path(version)).await;
-    let (url, sha256) = (origin.url(version), release.unwrap().sha256);
-    let roll_arguments = ["--yes", "roll", version, "--url", &url, "--sha256", &sha256];
-    run_expecting(
-        cluster,
-        code,
-        &[&roll_arguments[..], flags, &FAST_ROLL_FLAGS].concat(),
-    )
-    .await
+    let (release, url) = cluster.publish(&recipe, &recipe.version).await.unwrap();
+    let flags = [flags, &FAST_ROLL_FLAGS].concat();
+    run_expecting(cluster, code, &release.roll_arguments(&url, &flags)).await
 }
 
 async fn wait_for_version(cluster: &Cluster, version: &str) {
@@ -204,15 +182,7 @@ async fn drain_and_reboot(cluster: &mut Cluster, observer: &Observer) {
     let drain = ["--yes", "--reason", "a new kernel", "node", "drain", "n2"];
     run_expecting(cluster, DONE, &[&drain[..], &FAST_ROLL_FLAGS].concat()).await;
     // Simulate a reboot: kill the daemon and the database, then start the daemon.
-    let (old_pid, _) = database_process(cluster, "n2").unwrap();
-    cluster.host_mut("n2").unwrap().kill().await.unwrap();
-    kill(old_pid);
-    cluster.start_daemon("n2").unwrap();
-    wait_for(WAIT_TIMEOUT, "n2's database has restarted", async || {
-        let (new_pid, _) = database_process(cluster, "n2")?;
-        (new_pid != old_pid).then_some(())
-    })
-    .await;
+    reboot_n2(cluster).await;
     stage::wait_all_healthy(cluster, observer).await;
     run_expecting(cluster, DONE, &["node", "undrain", "n2"]).await;
 }
@@ -240,22 +210,6 @@ async fn roll_crashing_release(cluster: &Cluster) {
     wait_for_version(cluster, "1.2.0").await;
 }
 
-async fn restart_with_new_settings(cluster: &Cluster) {
-    let section_header = "[database.environment]\n";
-    let add_setting = |text: &str| {
-        text.replace(
-            section_header,
-            &format!("{section_header}SETTING = \"new\"\n"),
-        )
-    };
-    let result = restart(cluster, add_setting).await;
-    assert!(result.status.success(), "{result:?}");
-    for name in NAMES {
-        let (_, started_with) = database_process(cluster, name).unwrap();
-        assert!(started_with.contains("SETTING=new"), "{started_with}");
-    }
-}
-
 /// Restarts the daemons as a package upgrade does. `two_builds` covers a change of build.
 async fn daemons_restart_host_by_host(cluster: &mut Cluster) {
     let database_pids =
@@ -263,9 +217,7 @@ async fn daemons_restart_host_by_host(cluster: &mut Cluster) {
     let before = database_pids(cluster);
     for name in NAMES {
         run_expecting(cluster, DONE, &["cluster", "can-stop", name, "--wait"]).await;
-        cluster.host_mut(name).unwrap().stop().await.unwrap();
-        cluster.start_daemon(name).unwrap();
-        cluster.wait_for_api(name).await.unwrap();
+        cluster.restart_daemon(name).await;
     }
     assert_eq!(database_pids(cluster), before);
 }
@@ -286,8 +238,7 @@ async fn roll_in_update_window(cluster: &Cluster) {
         time_of_day(opens_ms),
         time_of_day(opens_ms + 180 * MINUTE_MS)
     );
-    let trusted = trust_repository(cluster, "n1", &signer.root(), "releases").await;
-    assert!(trusted.status.success(), "{trusted:?}");
+    trust_releases(cluster, &signer).await;
     run_expecting(
         cluster,
         DONE,

@@ -5,12 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_testbed::clock::Clock;
 use aegis_updates_testbed::cluster::host::Host;
-use aegis_updates_testbed::cluster::{Cluster, Tools};
-use aegis_updates_testbed::releases::Recipe;
-use aegis_updates_testbed::stage::WAIT_TIMEOUT;
-use aegis_updates_testbed::support::release::{digest_of, reference_node};
+use aegis_updates_testbed::cluster::{Cluster, Options, Tools};
+use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT};
+use aegis_updates_testbed::support::release::digest_of;
 use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::timings::Timings;
 use serde_json::Value;
@@ -27,20 +25,17 @@ pub fn tools() -> Tools {
     let variable = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     Tools {
         updater: PathBuf::from(env!("CARGO_BIN_EXE_aegis-updates")),
-        reference_node: reference_node(),
-        timings: Timings::DEMO,
-        clock: Clock::start(),
         environment: vec![
             variable(aegis_updates_fail_point::FAIL_POINT_ENV, FAIL_POINT_FILE),
             variable(aegis_updates_fail_point::RAFT_SNAPSHOT_EVERY_ENV, "15"),
         ],
+        ..stage::tools(Timings::DEMO)
     }
 }
 
 /// Forms a cluster of real daemons with those settings.
 pub async fn cluster() -> Cluster {
-    let formed = Cluster::form(tools(), &Recipe::healthy("1.0.0")).await;
-    formed.unwrap_or_else(|error| panic!("the cluster was not formed: {error}"))
+    stage::form(tools(), Options::default()).await
 }
 
 /// Makes a process on the host kill itself when it has reached `label` `hit_count` times.

@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
-use aegis_updates_testbed::support::wait::wait_for;
+use aegis_updates_testbed::tally::Tally;
 use serde_json::json;
 
 use super::control;
 use super::labels::{Scenario, selected_labels};
-use crate::tally::Tally;
 
 /// The test retries, because the leader's last entry may have reached another member, leaving
 /// nothing to truncate.
@@ -41,18 +40,11 @@ async fn log_truncation_recovers_from_each_fail_point() {
 }
 
 async fn run_case(cluster: &mut Cluster, label: &str, attempt: usize) -> Result<(), String> {
-    let leader = wait_for(WAIT_TIMEOUT, "a leader is elected", async || {
-        cluster.leader().await.ok()
-    })
-    .await;
+    let leader = cluster.wait_for_leader().await;
     // Kill the followers and send a write, so that only the leader has its entry.
-    let followers: Vec<String> = cluster
-        .names()
-        .into_iter()
-        .filter(|name| *name != leader)
-        .collect();
+    let followers = cluster.others(&leader);
     for name in &followers {
-        cluster.host_mut(name).unwrap().kill().await.unwrap();
+        cluster.kill_daemon(name).await;
     }
     let member = cluster.host(&leader).unwrap().ports.api.address();
     let key = format!("lost-{label}-{attempt}");
@@ -73,14 +65,16 @@ async fn run_case(cluster: &mut Cluster, label: &str, attempt: usize) -> Result<
         );
     }
     // Kill the leader, and let the others elect a new one and commit a different entry.
-    cluster.host_mut(&leader).unwrap().kill().await.unwrap();
+    cluster.kill_daemon(&leader).await;
     for name in &followers {
         cluster.start_daemon(name).unwrap();
     }
     let key = format!("kept-{label}-{attempt}");
     let body = json!({ "role": "viewer" });
-    let committed_write = cluster.api.post("/tokens", &body, &key, WAIT_TIMEOUT).await;
-    committed_write.map_err(|error| error.to_string())?;
+    cluster
+        .api
+        .post("/tokens", &body, &key, WAIT_TIMEOUT)
+        .await?;
     // The former leader must now truncate its log. Crash it there, and then let it recover.
     let directory = cluster.host(&leader).unwrap().directory.clone();
     control::arm(&directory, label, 1);

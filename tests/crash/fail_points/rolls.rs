@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::observer::Observer;
@@ -11,12 +10,12 @@ use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::release::digest_of;
+use aegis_updates_testbed::tally::Tally;
 
 use super::control;
 use super::labels::{Scenario, selected_labels};
 use crate::helpers;
 use crate::helpers::host;
-use crate::tally::Tally;
 
 /// The time allowed from the crash to the end of the plan.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(120);
@@ -85,14 +84,11 @@ async fn run_case(
     let observer = stage::observe(cluster).await;
     let (updated_node, crashing_node) = choose_nodes(cluster, scenario, number).await;
     let version = format!("1.0.{}", number + 1);
-    let published = cluster.publish(&Recipe::healthy(&version), &version).await;
-    let (release, url) = published.map_err(|error| error.to_string())?;
+    let (release, url) = cluster
+        .publish(&Recipe::healthy(&version), &version)
+        .await?;
     let old_digest = digest_of(&host(cluster, &updated_node).install_path());
-    let mut journal = Journal::new(cluster.api.clone());
-    journal
-        .fetch_new()
-        .await
-        .map_err(|error| error.to_string())?;
+    let mut journal = Journal::read(&cluster.api).await?;
     let first_record = journal.records.len();
     // Arm the fail point, start the plan, and wait for the crash.
     let directory = host(cluster, &crashing_node).directory.clone();
@@ -102,12 +98,7 @@ async fn run_case(
     };
     control::arm(&directory, label, hit_count);
     if scenario == Scenario::Restart {
-        cluster
-            .host_mut(&crashing_node)
-            .unwrap()
-            .kill()
-            .await
-            .unwrap();
+        cluster.kill_daemon(&crashing_node).await;
         cluster.start_daemon(&crashing_node).unwrap();
     }
     let plan = helpers::start_plan(cluster, &release, &url, &updated_node).await;
@@ -122,22 +113,8 @@ async fn run_case(
     let allowed_digests = [old_digest.as_str(), release.sha256.as_str()];
     control::check_installed(host(cluster, &updated_node), &allowed_digests)?;
     cluster.start_daemon(&crashing_node).unwrap();
-    let is_plan_end = |fact: &Fact| match fact {
-        Fact::PlanStatus {
-            plan: plan_id, to, ..
-        } if *plan_id == plan => {
-            ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"].contains(&to.as_str())
-        }
-        _ => false,
-    };
-    let end_record =
-        stage::wait_for_fact(&mut journal, first_record, PLAN_TIMEOUT, is_plan_end).await;
-    let end_record = end_record.map_err(|last| {
-        format!("I11: the plan did not end within {PLAN_TIMEOUT:?}; last: {last}")
-    })?;
-    let Fact::PlanStatus { to, detail, .. } = end_record.fact else {
-        return Err("the journal event is not a plan status".to_owned());
-    };
+    let (to, detail) =
+        stage::wait_for_plan_end(&mut journal, first_record, PLAN_TIMEOUT, plan).await?;
     // The crash of one daemon must never make a plan abandon a good release.
     if to != "Completed" {
         return Err(format!("the plan ended as {to}: {detail:?}"));
@@ -167,9 +144,8 @@ fn check_binaries(observer: &Observer, allowed: &[&str], updated_node: &str) -> 
 /// between a follower and the leader. In `Handoff`, the leader's node is updated and a follower
 /// crashes during the leadership transfer.
 async fn choose_nodes(cluster: &Cluster, scenario: Scenario, number: usize) -> (String, String) {
-    let leader = helpers::leader(cluster).await;
-    let names = cluster.names();
-    let follower = names.into_iter().find(|name| *name != leader).unwrap();
+    let leader = cluster.wait_for_leader().await;
+    let follower = cluster.others(&leader).remove(0);
     match scenario {
         Scenario::Handoff => (leader, follower),
         _ if number.is_multiple_of(2) => (follower.clone(), follower),

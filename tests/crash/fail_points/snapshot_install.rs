@@ -6,11 +6,10 @@ use std::time::Duration;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_for;
-use serde_json::json;
+use aegis_updates_testbed::tally::Tally;
 
 use super::control;
 use super::labels::{Scenario, selected_labels};
-use crate::tally::Tally;
 
 /// Enough entries for several snapshots. If the only one is still being built when the member
 /// returns, the member catches up from the log.
@@ -30,13 +29,9 @@ async fn snapshot_install_recovers_from_each_fail_point() {
         "LABELS selects no fail point of this test"
     );
     let mut cluster = control::cluster().await;
-    let leader = wait_for(WAIT_TIMEOUT, "a leader is elected", async || {
-        cluster.leader().await.ok()
-    })
-    .await;
-    let names = cluster.names();
-    let lagging = names.into_iter().find(|name| *name != leader).unwrap();
-    cluster.host_mut(&lagging).unwrap().kill().await.unwrap();
+    let leader = cluster.wait_for_leader().await;
+    let lagging = cluster.others(&leader).remove(0);
+    cluster.kill_daemon(&lagging).await;
     for (label, _) in labels {
         let mut crash_result = Err(String::new());
         for _ in 0..TRIES {
@@ -95,8 +90,6 @@ async fn append_entries(cluster: &Cluster) {
     let began_ms = cluster.tools.clock.now_ms();
     for number in 0..ENTRIES {
         let key = format!("lengthen-{began_ms}-{number}");
-        let path = "/cluster/join-tokens";
-        let created = cluster.api.post(path, &json!({}), &key, WAIT_TIMEOUT).await;
-        created.unwrap();
+        cluster.create_join_token(&key).await;
     }
 }

@@ -14,7 +14,7 @@ pub mod disks;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::{Journal, Record};
@@ -22,6 +22,7 @@ use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::release::digest_of;
 use aegis_updates_testbed::support::wait::wait_for;
+use aegis_updates_testbed::tally::Tally;
 use aegis_updates_testbed::variables::env_number;
 use aegis_updates_testbed::{scenarios, stage};
 use rand::rngs::StdRng;
@@ -30,15 +31,13 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use self::disks::{Disks, require_loop_devices};
-use crate::helpers::{host, leader};
-use crate::tally::Tally;
+use crate::helpers::host;
 
 /// The time allowed from the cut to the end of the plan. It covers three nodes and a database that
 /// waits for its peers.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(180);
 /// The maximum delay before the cut. A roll of three nodes is still in progress within this time.
 const CUT_DELAY_MAX_MS: u64 = 12_000;
-const END_STATUSES: [&str; 5] = ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"];
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "power cuts: minutes, and loop devices; run on demand with CUTS=n SEED=n"]
@@ -85,20 +84,15 @@ async fn run_case(
     let observer = stage::observe(cluster).await;
     let old: Vec<String> = installed_digests(cluster);
     let version = format!("1.0.{}", cut + 1);
-    let published = cluster.publish(&Recipe::healthy(&version), &version).await;
-    let (release, url) = published.map_err(|error| error.to_string())?;
-    let mut journal = Journal::new(cluster.api.clone());
-    journal
-        .fetch_new()
-        .await
-        .map_err(|error| error.to_string())?;
+    let (release, url) = cluster
+        .publish(&Recipe::healthy(&version), &version)
+        .await?;
+    let mut journal = Journal::read(&cluster.api).await?;
     let first_record = journal.records.len();
     let mut body = scenarios::plan_body(cluster, &release, &url, OnNodeFailure::RollbackNode);
     body["strategy"]["rollback_notice"] = json!("2s");
-    // Wait for a leader.
-    leader(cluster).await;
-    let plan = cluster.api.start_plan(&body, &version).await;
-    let plan = plan.map_err(|error| error.to_string())?.to_string();
+    cluster.wait_for_leader().await;
+    let plan = cluster.api.start_plan(&body, &version).await?;
     sleep(Duration::from_millis(
         random.random_range(0..CUT_DELAY_MAX_MS),
     ))
@@ -113,12 +107,11 @@ async fn run_case(
     // This write is acknowledged just before the cut and must survive it.
     let key = format!("acknowledged-{cut}");
     let path = "/cluster/join-tokens";
-    let token = cluster.api.post(path, &json!({}), &key, WAIT_TIMEOUT).await;
-    let token = token.map_err(|error| error.to_string())?;
-    journal
-        .fetch_new()
-        .await
-        .map_err(|error| error.to_string())?;
+    let token = cluster
+        .api
+        .post(path, &json!({}), &key, WAIT_TIMEOUT)
+        .await?;
+    journal.fetch_new().await?;
     let records_before = journal.records.clone();
     let terms_before = terms(cluster).await;
     let directories: Vec<PathBuf> = victims
@@ -140,25 +133,17 @@ async fn run_case(
         let _ = cluster.host_mut(name).unwrap().kill().await;
         cluster.start_daemon(name).unwrap();
     }
-    check_writes_survived(cluster, &records_before, &plan, &key, &token).await?;
+    check_writes_survived(cluster, &records_before, plan, &key, &token).await?;
     check_terms_not_regressed(cluster, &terms_before).await?;
     // The plan must end or pause. Cancel a paused plan, so that the next case can start its own.
-    let is_plan_end = |fact: &Fact| matches!(fact, Fact::PlanStatus { plan: plan_id, to, .. } if plan_id.to_string() == plan && END_STATUSES.contains(&to.as_str()));
-    let ended = stage::wait_for_fact(&mut journal, first_record, PLAN_TIMEOUT, is_plan_end).await;
-    let ended = ended.map_err(|last| {
-        format!("I11: the plan did not end within {PLAN_TIMEOUT:?}; last records: {last}")
-    })?;
-    let Fact::PlanStatus { to, .. } = ended.fact else {
-        return Err("expected a plan status record".to_owned());
-    };
+    let (to, _) = stage::wait_for_plan_end(&mut journal, first_record, PLAN_TIMEOUT, plan).await?;
     stage::wait_all_healthy(cluster, &observer).await;
     if to == "Paused" {
         let (path, key) = (format!("/plans/{plan}/cancel"), format!("cancel-{cut}"));
-        let cancelled = cluster
+        cluster
             .api
             .post(&path, &json!({}), &key, WAIT_TIMEOUT)
-            .await;
-        cancelled.map_err(|error| error.to_string())?;
+            .await?;
     }
     Ok(to)
 }
@@ -173,12 +158,11 @@ fn installed_digests(cluster: &Cluster) -> Vec<String> {
 async fn check_writes_survived(
     cluster: &Cluster,
     before: &[Record],
-    plan: &str,
+    plan: PlanId,
     key: &str,
     token: &Value,
 ) -> Result<(), String> {
-    // Wait for a leader.
-    leader(cluster).await;
+    cluster.wait_for_leader().await;
     let path = format!("/plans/{plan}");
     let plan_response = cluster.api.get(&path, WAIT_TIMEOUT).await;
     plan_response.map_err(|error| format!("I12: the plan is gone: {error}"))?;
@@ -196,8 +180,7 @@ async fn check_writes_survived(
     let replayed = cluster
         .api
         .post("/cluster/join-tokens", &json!({}), key, WAIT_TIMEOUT)
-        .await;
-    let replayed = replayed.map_err(|error| error.to_string())?;
+        .await?;
     if replayed["id"] == token["id"] {
         Ok(())
     } else {

@@ -6,7 +6,6 @@ pub mod haproxy;
 use std::time::Duration;
 
 use aegis_updates_testbed::load::{Load, LoadConfig, WRITE_EVERY};
-use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT, run_cli_ok};
 use aegis_updates_testbed::support::prerequisites::require_program;
 use rustix::process::Signal;
@@ -26,10 +25,7 @@ async fn roll_waits_for_a_balancer_that_stalls_or_restarts_and_no_longer() {
     let observer = stage::observe(&cluster).await;
     let first = ShippedHaproxy::for_cluster(&cluster, "first").await;
     let mut second = ShippedHaproxy::for_cluster(&cluster, "second").await;
-    let (release, url) = cluster
-        .publish(&Recipe::healthy("1.1.0"), "new")
-        .await
-        .unwrap();
+    let (release, url) = cluster.publish_healthy("1.1.0", "new").await;
     let roll = async |node: &str| {
         let arguments = format!(
             "--yes roll 1.1.0 --url {url} --sha256 {} --nodes {node} --soak 0s --drain-grace 1h --ready-settle 1h",
@@ -52,7 +48,7 @@ async fn roll_waits_for_a_balancer_that_stalls_or_restarts_and_no_longer() {
         Load::start(&config, cluster.tools.clock)
     };
     let assert_held = async |node: &str| {
-        let process = || observer.observations().running(node).map(|it| it.instance);
+        let process = || observer.instance(node);
         let before = process();
         first.wait_for_rotation(node, false).await;
         sleep(HOLD).await;

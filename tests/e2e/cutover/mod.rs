@@ -19,7 +19,6 @@ use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::state_machine::scope_status::{Residency, Transition};
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::Journal;
-use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{
     FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli, run_cli_ok, scope_status,
@@ -43,7 +42,7 @@ const QUORUM_LOSS_GRACE: Millis = Millis(60_000);
 /// Returns the path of a file that holds the host in its drain step for as long as it exists. The
 /// host's hook appends a line when it starts waiting.
 fn hold_file(cluster: &Cluster, name: &str) -> PathBuf {
-    cluster.host(name).unwrap().directory.join("hold")
+    cluster.path(name, "hold")
 }
 
 /// Starts a cluster with a drain hook that waits on `hold_file`, and with an adapter that can
@@ -68,9 +67,7 @@ async fn setup() -> FaultCluster {
             hold_script,
             hold_file(&test_cluster.cluster, &host.name)
         ]);
-        let text = fs::read_to_string(host.config_path()).unwrap();
-        let text = text.replace("after_drain = []", &format!("after_drain = {hook}"));
-        fs::write(host.config_path(), text).unwrap();
+        host.edit_config("after_drain = []", &format!("after_drain = {hook}"));
     }
     stage::configure(&mut test_cluster.cluster, "adapter = \"aegis\"", |host| {
         let base_url = format!("http://{}", host.ports.database.address());
@@ -87,8 +84,7 @@ async fn setup() -> FaultCluster {
 
 /// Publishes a release, and returns the command line that starts a hard fork to it.
 async fn fork_command(cluster: &Cluster, version: &str, in_flight: &str, drain: &str) -> String {
-    let published = cluster.publish(&Recipe::healthy(version), version).await;
-    let (release, url) = published.unwrap();
+    let (release, url) = cluster.publish_healthy(version, version).await;
     format!(
         "roll {version} --url {url} --sha256 {} --hard-fork --in-flight {in_flight} --drain-timeout {drain} {}",
         release.sha256,
@@ -109,8 +105,7 @@ fn is_step_entry(fact: &Fact, name: &str, wanted: Step) -> bool {
 /// Starts the cutover, and partitions n1 once it is drained but its database still runs. Returns
 /// when the other databases have stopped, n2 has rebooted, and the journal records the partition.
 async fn start_and_partition(test_cluster: &mut FaultCluster, command: &str) {
-    let mut journal = Journal::new(test_cluster.api().clone());
-    journal.fetch_new().await.unwrap();
+    let mut journal = Journal::read(test_cluster.api()).await.unwrap();
     let start_index = journal.records.len();
     // Hold one host in its drain step, so that n1 is partitioned before its database stops. In a
     // fork, holding n3 is enough, because no database stops until all are drained. A rollback does

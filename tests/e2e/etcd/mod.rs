@@ -12,7 +12,8 @@ use std::process::{Command, Output};
 
 use aegis_updates_server::config::Config;
 use aegis_updates_server::config::database::Manager;
-use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::cluster::host::Host;
+use aegis_updates_testbed::cluster::{Cluster, Installed, Options};
 use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT, run_cli};
 use aegis_updates_testbed::support::wait::wait_for;
@@ -60,23 +61,22 @@ impl EtcdCluster {
     async fn start_with_profile(installed: &Release, profile: &str) -> Self {
         let network = Network::start().await;
         let mut addresses = Vec::new();
-        let cluster =
-            Cluster::form_with_release_customized(stage::tools(Timings::DEMO), installed, |host| {
-                let address = host.ports.database.address();
-                let config: Config =
-                    toml::from_str(&profile.replace("192.0.2.1:2379", &address)).unwrap();
-                let mut database = config.database;
-                (database.manager, database.unit) = (Some(Manager::Own), None);
-                (database.install_path, database.log) =
-                    (host.install_path(), host.directory.join("database.log"));
-                database.arguments =
-                    network.arguments(addresses.len(), &address, &host.database_dir());
-                host.database = Some(database);
-                addresses.push(address);
-                Ok(())
-            });
+        let mut use_profile = |host: &mut Host| {
+            let address = host.ports.database.address();
+            let config: Config =
+                toml::from_str(&profile.replace("192.0.2.1:2379", &address)).unwrap();
+            let mut database = config.database;
+            (database.manager, database.unit) = (Some(Manager::Own), None);
+            (database.install_path, database.log) =
+                (host.install_path(), host.directory.join("database.log"));
+            database.arguments = network.arguments(addresses.len(), &address, &host.database_dir());
+            host.database = Some(database);
+            addresses.push(address);
+        };
+        let options = Options::installing(Installed::Existing(installed.clone()));
+        let options = options.customize(&mut use_profile);
         let etcd = Self {
-            cluster: cluster.await.unwrap(),
+            cluster: stage::form(stage::tools(Timings::DEMO), options).await,
             network,
             addresses,
         };
@@ -104,18 +104,8 @@ impl EtcdCluster {
     /// Runs `command`, such as `roll`, for a release.
     async fn run_for(&self, command: &[&str], release: &Release, flags: &[&str]) -> Output {
         let (release, url) = self.cluster.publish_existing(release).await.unwrap();
-        let release = [
-            &release.version,
-            "--url",
-            &url,
-            "--sha256",
-            &release.sha256,
-            "--soak",
-            "1s",
-            "--yes",
-        ];
-        self.cli(&[command, &release, &NO_BALANCER, flags].concat())
-            .await
+        let flags = [&["--soak", "1s", "--yes"][..], &NO_BALANCER, flags].concat();
+        self.cli(&release.arguments(command, &url, &flags)).await
     }
 
     pub async fn roll(&self, release: &Release, flags: &[&str]) -> Output {

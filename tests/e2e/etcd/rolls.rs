@@ -18,8 +18,7 @@ use crate::inputs::run_cases;
 
 /// Returns the nodes that were granted an update or a rollback, in order.
 async fn granted_nodes(etcd: &EtcdCluster) -> Vec<String> {
-    let mut journal = Journal::new(etcd.cluster.api.clone());
-    journal.fetch_new().await.unwrap();
+    let journal = Journal::read(&etcd.cluster.api).await.unwrap();
     let mut nodes: Vec<String> = Vec::new();
     for record in &journal.records {
         if let Fact::Granted { node, .. } = &record.fact {

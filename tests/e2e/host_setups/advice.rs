@@ -1,8 +1,7 @@
 //! Types the printed advice on one PM2 host with the real Aegis (R19). Its ecosystem file has
 //! relative paths, and `env` for development beside `env_production`.
 
-use crate::real_aegis::one_host::layout::Manager;
-use crate::rounds::habits::machine::Machine;
+use crate::real_aegis::one_host::layout::{Layout, Manager};
 
 /// Without the file `changed-by-hand`, the operator does not add `--allow-drift`.
 const APPLIED_EDIT_IS_NO_DRIFT: &str = r#"edit_variable; rm changed-by-hand
@@ -23,7 +22,7 @@ const UNCERTAIN_SECTION_IS_CONFIGURED: &str =
 #[test]
 #[ignore = "needs the package and root: cargo xtask lab setups"]
 fn advice_keeps_the_documents_and_the_production_settings() {
-    let machine = Machine::boot(Manager::Pm2, None);
+    let machine = Layout::boot_with_operator(Manager::Pm2, None);
     machine
         .run("change_layout add_env_sections use_relative_paths; each_node write_records; set_up");
     for case in [

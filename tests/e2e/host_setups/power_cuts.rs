@@ -6,8 +6,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use crate::real_aegis::one_host::layout::Manager;
-use crate::rounds::habits::machine::Machine;
+use crate::real_aegis::one_host::layout::{Layout, Manager};
 
 /// Each scenario with its steps. A step is a fail point, `soaking` or `ended`.
 const SCENARIOS: [(&str, &str); 3] = [
@@ -49,7 +48,7 @@ fn start_from_the_ecosystem_file_loses_no_document() {
                 continue;
             }
             let result = catch_unwind(AssertUnwindSafe(|| cut_power_at(&machine, scenario, step)));
-            machine.host().cut_power();
+            machine.host.cut_power();
             println!(
                 "cut {name} {}",
                 if result.is_ok() { "passed" } else { "FAILED" }
@@ -71,37 +70,35 @@ fn start_from_the_ecosystem_file_loses_no_document() {
     );
 }
 
-fn prepare() -> Machine {
-    let machine = Machine::boot(Manager::Pm2, None);
+fn prepare() -> Layout {
+    let machine = Layout::boot_with_operator(Manager::Pm2, None);
     machine.load("power_cuts.sh");
     machine.add_release("drops-keys", DROP_KEYS);
     // A packaged binary has no fail points.
     let binary = env!("CARGO_BIN_EXE_aegis-updates");
-    machine
-        .host()
-        .copy(binary.as_ref(), "/usr/bin/aegis-updates");
+    machine.host.copy(binary.as_ref(), "/usr/bin/aegis-updates");
     machine.run("shut_down");
-    machine.host().reboot_on_own_disk();
+    machine.host.reboot_on_own_disk();
     machine.run("prepare_host");
     save_disk(&machine);
     machine
 }
 
-fn save_disk(machine: &Machine) {
+fn save_disk(machine: &Layout) {
     machine.run("shut_down; sync -f .");
-    machine.host().cut_power();
-    machine.host().save_disk();
+    machine.host.cut_power();
+    machine.host.save_disk();
 }
 
-fn boot_saved_disk(machine: &Machine) {
-    machine.host().restore_disk();
-    machine.host().power_on();
+fn boot_saved_disk(machine: &Layout) {
+    machine.host.restore_disk();
+    machine.host.power_on();
 }
 
-fn cut_power_at(machine: &Machine, scenario: &str, step: &str) {
+fn cut_power_at(machine: &Layout, scenario: &str, step: &str) {
     boot_saved_disk(machine);
     machine.run(&format!("run_until {scenario} {step}"));
-    machine.host().cut_power();
-    machine.host().power_on();
+    machine.host.cut_power();
+    machine.host.power_on();
     machine.run(&format!("recover {scenario}"));
 }

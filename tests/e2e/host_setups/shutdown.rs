@@ -9,8 +9,7 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::real_aegis::one_host::layout::Manager;
-use crate::rounds::habits::machine::Machine;
+use crate::real_aegis::one_host::layout::{Layout, Manager};
 
 /// Shorter than the 90 s after which systemd kills a unit that hangs.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -80,17 +79,15 @@ fn secrets_survive_under_the_supervisor_with_a_login() {
 fn upgraded_host_exports_only_with_consent() {
     let machine = boot(Manager::Systemd, 1);
     if let Ok(package) = std::env::var("RELEASED_PACKAGE") {
-        machine
-            .host()
-            .copy(package.as_ref(), "/var/tmp/released.deb");
+        machine.host.copy(package.as_ref(), "/var/tmp/released.deb");
     }
     machine.run("set_up_before_upgrade");
     run_cases(&machine, UPGRADE);
 }
 
 /// The second node has no `--data-dir`.
-fn boot(manager: Manager, nodes: usize) -> Machine {
-    let machine = Machine::boot(manager, Some(9090));
+fn boot(manager: Manager, nodes: usize) -> Layout {
+    let machine = Layout::boot_with_operator(manager, Some(9090));
     if nodes == 1 {
         machine.run("touch single-node");
     }
@@ -99,7 +96,7 @@ fn boot(manager: Manager, nodes: usize) -> Machine {
     machine
 }
 
-fn run_cases(machine: &Machine, cases: &str) {
+fn run_cases(machine: &Layout, cases: &str) {
     let only = std::env::var("ONLY").unwrap_or_default();
     let mut failed = Vec::new();
     for case in cases.lines() {
@@ -118,7 +115,7 @@ fn run_cases(machine: &Machine, cases: &str) {
     assert!(failed.is_empty(), "failed cases: {}", failed.join(","));
 }
 
-fn run_case(machine: &Machine, script: &str) {
+fn run_case(machine: &Layout, script: &str) {
     for (index, part) in format!("begin_case; {script}").split("REBOOT").enumerate() {
         if index > 0 {
             reboot(machine);
@@ -127,12 +124,12 @@ fn run_case(machine: &Machine, script: &str) {
     }
 }
 
-/// Unlike `Machine::reboot`, this leaves the order of the stops to systemd.
+/// Unlike `Layout::reboot`, this leaves the order of the stops to systemd.
 #[expect(
     clippy::disallowed_methods,
     reason = "polls real processes outside a runtime"
 )]
-fn reboot(machine: &Machine) {
+fn reboot(machine: &Layout) {
     let namespace = machine.run("readlink /proc/1/ns/pid");
     let is_on_host = |process: &PathBuf| {
         fs::read_link(process.join("ns/pid")).is_ok_and(|it| it == Path::new(namespace.trim()))
@@ -146,5 +143,5 @@ fn reboot(machine: &Machine) {
         sleep(Duration::from_millis(100));
     }
     println!("the shutdown took {:.1?}", began.elapsed());
-    machine.host().power_on();
+    machine.host.power_on();
 }

@@ -3,9 +3,8 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::cluster::Options;
 use aegis_updates_testbed::cluster::host::Host;
-use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::timings::Timings;
 
@@ -104,17 +103,14 @@ END
 
 #[tokio::test(flavor = "multi_thread")]
 async fn corrected_archive_with_the_same_binary_installs_its_own_files() {
-    let use_release_link = |host: &mut Host| {
+    let mut use_release_link = |host: &mut Host| {
         fs::create_dir_all(host.directory.join("first/bin")).unwrap();
         let link = host.directory.join("current");
         symlink("first", &link).unwrap();
         host.release_link = Some(link);
-        Ok(())
     };
-    let (tools, installed) = (stage::tools(Timings::DEMO), Recipe::healthy("1.0.0"));
-    let cluster = Cluster::form_customized(tools, &installed, use_release_link)
-        .await
-        .unwrap();
+    let options = Options::default().customize(&mut use_release_link);
+    let cluster = stage::form(stage::tools(Timings::DEMO), options).await;
     allow_uploads(&cluster).await;
     let script = r#"mint 1.1.0 z/bin/database
         for text in wrong corrected; do echo $text > z/schema; tar -cf - z | gzip -1 > $text.tar.gz; done

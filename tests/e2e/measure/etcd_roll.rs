@@ -13,8 +13,7 @@ use crate::etcd::{EtcdCluster, releases};
 
 /// Names the step that a node last entered before this time.
 async fn step_at(etcd: &EtcdCluster, unix_ms: u64) -> String {
-    let mut journal = Journal::new(etcd.cluster.api.clone());
-    journal.fetch_new().await.unwrap();
+    let journal = Journal::read(&etcd.cluster.api).await.unwrap();
     let mut earlier = journal
         .records
         .iter()

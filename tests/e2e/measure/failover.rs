@@ -16,7 +16,6 @@ use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::{Journal, Record};
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
-use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::variables::env_number;
 use aegis_updates_testbed::{scenarios, stage};
 use rustix::process::Signal;
@@ -90,10 +89,7 @@ async fn measure_once(
     frozen: bool,
 ) -> FailoverResult {
     let clock = cluster.tools.clock;
-    let leader = wait_for(WAIT_TIMEOUT, "a leader is elected", async || {
-        cluster.leader().await.ok()
-    })
-    .await;
+    let leader = cluster.wait_for_leader().await;
     let pid = cluster.host(&leader).unwrap().daemon_pid().unwrap();
     let names = cluster.names();
     let node = names.iter().find(|name| **name != leader).unwrap();
@@ -146,10 +142,7 @@ async fn start_plan(
     node: &str,
 ) -> (PlanId, Journal, u64) {
     let version = format!("1.1.{iteration}");
-    let (release, url) = cluster
-        .publish(&Recipe::healthy(&version), &version)
-        .await
-        .unwrap();
+    let (release, url) = cluster.publish_healthy(&version, &version).await;
     let mut body = scenarios::plan_body(cluster, &release, &url, OnNodeFailure::RollbackNode);
     body["nodes"] = json!([node]);
     let others = cluster.hosts.iter().filter(|host| host.name != leader);

@@ -70,7 +70,7 @@ async fn page() {
     run_cli_ok(&cluster, "n1", &["--yes", "rollback"]).await;
     browser.wait_for_text("3 nodes on 1.1.0").await;
     for name in ["n2", "n3"] {
-        cluster.host_mut(name).unwrap().kill().await.unwrap();
+        cluster.kill_daemon(name).await;
     }
     browser.wait_for_text("NO QUORUM").await;
     browser.screenshot("no-quorum").await;

@@ -57,15 +57,7 @@ async fn sharing() {
 
     // Start a rolling update, and stop timing once every host has staged the release.
     let sent_before = origin.bytes_sent();
-    let arguments = [
-        "--yes",
-        "roll",
-        "1.1.0",
-        "--url",
-        &url,
-        "--sha256",
-        &release.sha256,
-    ];
+    let arguments = release.roll_arguments(&url, &[]);
     let started_at = Instant::now();
     let rolling = run_cli(&cluster, "n1", &arguments);
     let all_staged = async {

@@ -81,8 +81,7 @@ async fn ours() {
             };
             samples.push(time_to_write(&write).await);
             cluster.hosts[leader].kill().await.unwrap();
-            cluster.start_daemon(&name).unwrap();
-            cluster.wait_for_api(&name).await.unwrap();
+            cluster.start_and_wait(&name).await;
         }
         println!("samples: aegis-updates {mode} {samples:?} ms");
         println!("measure write_outage: {mode}_ms={}", median(samples));

@@ -10,58 +10,26 @@
 //! once.
 
 mod cuts;
-mod network;
+pub mod network;
 mod reachability;
-
-use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::plans::progress::Step;
-use aegis_updates_testbed::cluster::Cluster;
-use aegis_updates_testbed::releases::Recipe;
-use aegis_updates_testbed::rules;
+use aegis_updates_testbed::tally::Tally;
 use aegis_updates_testbed::trace::Trace;
-use aegis_updates_testbed::variables::env_number;
 use cuts::{CUTS, Cut, wait_for_agreed_leader};
-use tokio::time::Instant;
 
-use self::network::Network;
 use crate::roll_tracker::NAMES;
-use crate::rounds::check_trace_file;
-use crate::rounds::fault_cluster::{FaultCluster, tools};
+use crate::rounds::fault_cluster::FaultCluster;
 use crate::rounds::runner::{RoundResult, run_round_with};
 use crate::rounds::script::{FaultKind, FaultTarget, Random, ReleaseKind, Script};
+use crate::rounds::{save_and_check, selected_rounds};
 
 /// One round for each kind of partition. The last applies it while the database being updated is
 /// down.
 const DEFAULT_ROUNDS: [u64; 4] = [0, 1, 2, 19];
 /// The number of rounds that covers every pair of partition and step.
 const FULL_COVERAGE_ROUNDS: usize = 36;
-
-/// A cluster and its network. The fields are dropped in order, so the processes stop before the
-/// network is removed.
-struct NamespacedCluster {
-    test_cluster: FaultCluster,
-    net: Network,
-}
-
-impl NamespacedCluster {
-    async fn new() -> Self {
-        let net = Network::create(&NAMES);
-        let installed = Recipe::healthy("1.0.0");
-        let formed = Cluster::form_with_origin(net.own_address(), tools(), &installed, |host| {
-            host.move_to(net.address(&host.name), net.enter(&host.name));
-            Ok(())
-        });
-        let formed = formed.await;
-        let cluster = formed.unwrap_or_else(|error| panic!("the cluster did not form: {error}"));
-        Self {
-            test_cluster: FaultCluster::without_proxies(cluster),
-            net,
-        }
-    }
-}
 
 /// Derives a round from its number. Consecutive numbers cover every pair of partition and step,
 /// because 4 partitions and 9 steps are coprime.
@@ -88,41 +56,32 @@ fn round_for(number: u64) -> (Cut, Script) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root: cargo xtask test --real"]
 async fn cuts() {
-    let numbers = match env_number("ROUNDS") {
-        Some(count) => {
-            let from = env_number("FROM").unwrap_or(0);
-            (from..from + count).collect()
-        }
-        None => DEFAULT_ROUNDS.to_vec(),
-    };
-    let mut tally = Tally::default();
-    let started_at = Instant::now();
+    let numbers = selected_rounds(&DEFAULT_ROUNDS);
+    let mut tally = Tally::new("namespaces");
     // Reuse the cluster for the next round, unless this one finds a violation.
     let mut reusable = None;
     for number in numbers {
         let mut fixture = match reusable.take() {
             Some(fixture) => fixture,
-            None => NamespacedCluster::new().await,
+            None => FaultCluster::in_namespaces().await,
         };
         let violations = run_and_check_round(&mut fixture, number, &mut tally).await;
         if violations.is_empty() {
             reusable = Some(fixture);
         } else {
-            let directory = fixture.test_cluster.cluster.keep_directory().display();
+            let directory = fixture.cluster.keep_directory().display();
             println!(
                 "  files kept in: {directory}\n  to reproduce: ROUNDS=1 FROM={number} cargo nextest run --test e2e namespaces::cuts --run-ignored all --no-capture"
             );
         }
         tally.violations.extend(violations);
     }
-    tally.print(started_at.elapsed().as_secs());
-    assert!(tally.violations.is_empty(), "{:#?}", tally.violations);
-    assert!(tally.runs > 0);
+    tally.finish();
 }
 
 /// Runs one round and returns its violations.
 async fn run_and_check_round(
-    fixture: &mut NamespacedCluster,
+    fixture: &mut FaultCluster,
     number: u64,
     tally: &mut Tally,
 ) -> Vec<String> {
@@ -132,35 +91,25 @@ async fn run_and_check_round(
         "cut {number}: {name} at {step} of node {}",
         script.nodes_before_fault + 1
     );
-    let net = &fixture.net;
+    let net = &fixture.network.clone().unwrap();
     // The partition replaces the fault that the script names.
     let inject_cut = async |test_cluster: &mut FaultCluster, _: &_, leader: &str, _: &str| {
         cut.inject(test_cluster, net, leader).await
     };
-    let result = run_round_with(&mut fixture.test_cluster, &script, inject_cut).await;
-    let leader_agreed = wait_for_agreed_leader(&fixture.test_cluster).await;
-    // Check the trace in memory and again from its file. Both must give the same result.
-    let path = trace_path(number);
-    result.trace.write(&path).unwrap();
-    let mut violations = rules::violations(&result.trace);
-    if check_trace_file(&path) != violations {
-        violations.push(format!(
-            "checking the saved trace {} gives a different result",
-            path.display()
-        ));
-    }
+    let result = run_round_with(fixture, &script, inject_cut).await;
+    let leader_agreed = wait_for_agreed_leader(fixture).await;
+    let mut violations = save_and_check(&result.trace, &format!("namespaces/cut-{number}"));
     violations.extend(extra_violations(&result));
     violations.extend(leader_agreed.err().map(|why| why.to_string()));
     println!("  {:?}, {} violations", result.statuses, violations.len());
     violations
         .iter()
         .for_each(|violation| println!("  {violation}"));
-    tally.runs += 1;
     let fault_name = if result.injected { name } else { "not_reached" };
-    *tally.faults.entry(fault_name).or_default() += 1;
-    *tally.covered.entry(step.to_string()).or_default() += 1;
+    tally.count_run(fault_name);
+    tally.cover(step.to_string());
     for status in result.statuses {
-        *tally.covered.entry(status).or_default() += 1;
+        tally.cover(status);
     }
     let named = violations.into_iter();
     named
@@ -205,43 +154,6 @@ fn rollback_violations(trace: &Trace) -> Vec<String> {
     });
     let messages = rollback_records.map(|record| format!("rolled back: {:?}", record.fact));
     messages.collect()
-}
-
-fn trace_path(number: u64) -> PathBuf {
-    let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("namespaces");
-    std::fs::create_dir_all(&directory).unwrap();
-    directory.join(format!("cut-{number}.jsonl"))
-}
-
-/// The totals of all rounds. `cargo xtask suites` parses the line that `print` writes.
-#[derive(Default)]
-struct Tally {
-    runs: usize,
-    violations: Vec<String>,
-    /// The number of rounds with each kind of partition.
-    faults: BTreeMap<&'static str, usize>,
-    /// The number of rounds for each step and for each final plan status.
-    covered: BTreeMap<String, usize>,
-}
-
-impl Tally {
-    fn print(&self, seconds: u64) {
-        let faults = self.faults.iter();
-        let faults: Vec<String> = faults
-            .map(|(name, count)| format!("{name}={count}"))
-            .collect();
-        let covered = self.covered.iter();
-        let covered: Vec<String> = covered
-            .map(|(name, count)| format!("{name}={count}"))
-            .collect();
-        println!(
-            "net namespaces: runs={} violations={} seconds={seconds} faults: {} covered: {}",
-            self.runs,
-            self.violations.len(),
-            faults.join(" "),
-            covered.join(" ")
-        );
-    }
 }
 
 #[test]

@@ -50,7 +50,7 @@ pub async fn assert_none(cluster: &Cluster, plan_output: &Output) {
         assert_clean_output(command, &output);
     }
     for path in API_PATHS {
-        let response = cluster.api.get(path, WAIT_TIMEOUT).await.unwrap();
+        let response = cluster.get(path).await;
         assert_clean(path, &response.to_string());
     }
     for host in &cluster.hosts {

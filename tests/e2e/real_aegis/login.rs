@@ -81,11 +81,7 @@ impl Database {
 
     /// Changes the administrator's password, which makes the one in the environment out of date.
     async fn change_password(&self) {
-        let mut client = Client {
-            address: self.port.address(),
-            token: None,
-            sessions: None,
-        };
+        let mut client = Client::new(self.port.address());
         let login = json!({ "username": "admin", "password": PASSWORD });
         let session = client.post("auth/login", login).await.unwrap();
         client.token = session["token"].as_str().map(str::to_owned);

@@ -39,7 +39,7 @@ use aegis_updates_testbed::haproxy::Haproxy;
 use aegis_updates_testbed::load_balancer::LoadBalancer;
 use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::stage;
-use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
+use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli, run_plan};
 use aegis_updates_testbed::support::prerequisites::{require_program, require_root};
 use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::timings::Timings;
@@ -83,6 +83,8 @@ struct AegisCluster {
     /// The new release and its URL.
     new: (Release, String),
     written: AcknowledgedIds,
+    /// The directory of the daemons' binary, if the test replaces that binary.
+    _install_dir: Option<tempfile::TempDir>,
 }
 
 /// Returns the path of this version's prebuilt server, if `TESTED_AEGIS` is set.
@@ -104,10 +106,7 @@ pub fn prebuilt_server(version: &str) -> Release {
 /// their IDs.
 async fn seed(nodes: &[Client], models: &[Model]) -> AcknowledgedIds {
     nodes[0]
-        .post(
-            "query",
-            json!({ "sql": "CREATE TABLE items (id INT, text TEXT)" }),
-        )
+        .sql("CREATE TABLE items (id INT, text TEXT)")
         .await
         .unwrap();
     let mut written = AcknowledgedIds::new();
@@ -205,16 +204,10 @@ impl AegisCluster {
     /// Like `new`, for daemons of another build.
     async fn with_tools(tools: Tools, models: &[Model]) -> Self {
         let (old, new) = (prebuilt_server(OLD), prebuilt_server(NEW));
-        let cluster = Cluster::form_with_release(tools, &old).await.unwrap();
+        let cluster = stage::cluster_of(tools, &old).await;
         stage::observe(&cluster).await;
         let nodes = cluster.databases().into_values();
-        let nodes: Vec<_> = nodes
-            .map(|address| Client {
-                address,
-                token: None,
-                sessions: None,
-            })
-            .collect();
+        let nodes: Vec<_> = nodes.map(Client::new).collect();
         let balancer = Haproxy::start(&cluster, Millis(200)).unwrap();
         wait_for(WAIT_TIMEOUT, "every node is in rotation", async || {
             (balancer.in_rotation().len() == 3).then_some(())
@@ -228,47 +221,19 @@ impl AegisCluster {
             nodes,
             new,
             written,
+            _install_dir: None,
         }
     }
 
     /// Starts writing to these models through the balancer, with record IDs from `first_id`.
     fn traffic(&self, models: &[Model], first_id: u64) -> Traffic {
         let address = self.balancer.address().to_string();
-        Traffic::start(
-            Client {
-                address,
-                token: None,
-                sessions: None,
-            },
-            models,
-            first_id,
-        )
-    }
-
-    fn roll_arguments(&self) -> Vec<&str> {
-        let (release, url) = &self.new;
-        [
-            &[
-                "--yes",
-                "roll",
-                NEW,
-                "--url",
-                url,
-                "--sha256",
-                &release.sha256,
-            ],
-            &FAST_ROLL_FLAGS[..],
-        ]
-        .concat()
+        Traffic::start(Client::new(address), models, first_id)
     }
 
     async fn roll(&self, flags: &[&str]) -> Output {
-        run_cli(
-            &self.cluster,
-            "n1",
-            &[&self.roll_arguments(), flags].concat(),
-        )
-        .await
+        let (release, url) = &self.new;
+        run_plan(&self.cluster, "n1", &release.roll_arguments(url, flags)).await
     }
 
     async fn roll_back(&self, flags: &[&str]) -> Output {
@@ -289,10 +254,9 @@ impl AegisCluster {
         let hosts = &self.cluster.hosts;
         let roots = Vec::from_iter(hosts.iter().map(|host| host.directory.clone()));
         let name = hosts[wait_for_files(&roots, files).await].name.clone();
-        self.cluster.host_mut(&name).unwrap().kill().await.unwrap();
+        self.cluster.kill_daemon(&name).await;
         println!("killed the daemon of {name} at {files:?}");
         tokio::time::sleep(Duration::from_secs(2)).await;
-        self.cluster.start_daemon(&name).unwrap();
-        self.cluster.wait_for_api(&name).await.unwrap();
+        self.cluster.start_and_wait(&name).await;
     }
 }

@@ -5,19 +5,18 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use super::one_host::layout::Manager;
+use super::one_host::layout::{Layout, Manager};
 use super::{NEW, OLD, prebuilt_server};
 use crate::rounds::data::releases::with_hook;
-use crate::rounds::habits::machine::Machine;
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lab");
 
 #[test]
 #[ignore = "needs the package and root: cargo xtask lab setups"]
 fn host_setups_direct_clients_wait_under_pm2() {
-    let machine = Machine::boot(Manager::Pm2, None);
+    let machine = Layout::boot_with_operator(Manager::Pm2, None);
     machine.load("no_balancer.sh");
-    let host = machine.host();
+    let host = &machine.host;
     for name in ["clients.py", "fetch.mjs"] {
         host.copy(&Path::new(SCRIPTS).join(name), &format!("/opt/{name}"));
     }

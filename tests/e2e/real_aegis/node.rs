@@ -72,11 +72,7 @@ environment = {{ LD_PRELOAD = {hook_library:?}{environment} }}
         );
         let init = format!("cluster init --config {root}/config.toml");
         let mut node = Self {
-            client: Client {
-                address: database,
-                token: None,
-                sessions: None,
-            },
+            client: Client::new(database),
             config,
             daemon: None,
             directory,

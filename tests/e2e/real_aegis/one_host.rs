@@ -46,14 +46,7 @@ fn start_balancer(config_file: &std::path::Path) -> (Child, Client) {
     let mut haproxy = Command::new("haproxy");
     haproxy.args(["-db", "-f"]).arg(config_file);
     let haproxy = haproxy.stderr(Stdio::null()).kill_on_drop(true).spawn();
-    (
-        haproxy.unwrap(),
-        Client {
-            address,
-            token: None,
-            sessions: None,
-        },
-    )
+    (haproxy.unwrap(), Client::new(address))
 }
 
 async fn set_up_and_roll(manager: Manager) {

@@ -2,21 +2,18 @@
 //! back with that build's copies, rolls again, and is started from the operator's own files. The
 //! scripts are in `tests/lab/upgrade.sh`.
 
-use super::one_host::layout::Manager;
-use crate::rounds::habits::machine::Machine;
+use super::one_host::layout::{Layout, Manager};
 
-fn rolled_by_released_build(manager: Manager) -> Machine {
+fn rolled_by_released_build(manager: Manager) -> Layout {
     let package = std::env::var("RELEASED_PACKAGE").expect("run `cargo xtask lab upgrade`");
-    let machine = Machine::boot(manager, None);
+    let machine = Layout::boot_with_operator(manager, None);
     machine.load("upgrade.sh");
-    machine
-        .host()
-        .copy(package.as_ref(), "/var/tmp/released.deb");
+    machine.host.copy(package.as_ref(), "/var/tmp/released.deb");
     machine.run("roll_with_released_package");
     machine
 }
 
-fn upgrade_and_use(machine: &Machine) {
+fn upgrade_and_use(machine: &Layout) {
     machine.run("upgrade_package");
     machine.run("roll_back_and_forward");
     machine.reboot();

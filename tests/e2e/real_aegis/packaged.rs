@@ -91,21 +91,13 @@ fn start_hosts(lab: &Path, releases: &[&Release], settings: &[(&str, &str)]) -> 
     hosts
 }
 
-fn client(address: String) -> Client {
-    Client {
-        address,
-        token: None,
-        sessions: None,
-    }
-}
-
 /// The hosts are 10.91.0.1 to 10.91.0.3. The balancer and the release server are at 10.91.0.254.
 fn nodes() -> [Client; 3] {
-    [1, 2, 3].map(|host| client(format!("10.91.0.{host}:9090")))
+    [1, 2, 3].map(|host| Client::new(format!("10.91.0.{host}:9090")))
 }
 
 fn balancer() -> Client {
-    client("10.91.0.254:8080".to_owned())
+    Client::new("10.91.0.254:8080".to_owned())
 }
 
 fn start_traffic(first_id: u64) -> Traffic {

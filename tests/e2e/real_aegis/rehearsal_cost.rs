@@ -39,17 +39,7 @@ async fn measure() {
 
         // Run the rehearsal, and sample the size of its data copy meanwhile.
         let (release, url) = &aegis.new;
-        let preview = [
-            "plan",
-            "preview",
-            "--rehearse",
-            NEW,
-            "--url",
-            url,
-            "--sha256",
-            &release.sha256,
-        ];
-        let arguments = [&preview[..], &PREVIEW_FLAGS].concat();
+        let arguments = release.arguments(&["plan", "preview", "--rehearse"], url, &PREVIEW_FLAGS);
         let copied_bytes = || {
             store_paths(&host.database_dir())
                 .unwrap()

@@ -2,14 +2,13 @@
 //! No node may come back on a binary older than the one that its clients wrote to, and the shared
 //! file must be whole. The scripts are in `tests/lab/relocation.sh`.
 
-use super::one_host::layout::Manager;
-use crate::rounds::habits::machine::Machine;
+use super::one_host::layout::{Layout, Manager};
 
 /// `step` is a fail point, `swapped` or `serving`.
 fn cut_power_at(step: &str, manager: Manager) {
-    let machine = Machine::boot(manager, None);
+    let machine = Layout::boot_with_operator(manager, None);
     machine.load("relocation.sh");
-    let host = machine.host();
+    let host = &machine.host;
     // A packaged binary has no fail points.
     let binary = env!("CARGO_BIN_EXE_aegis-updates");
     host.copy(binary.as_ref(), "/usr/bin/aegis-updates");

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use aegis_updates_fail_point::FAIL_POINT_ENV;
-use aegis_updates_testbed::stage::{self, FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
+use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT, run_cli, run_plan};
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use aegis_updates_testbed::timings::Timings;
 use hyper::StatusCode;
@@ -27,9 +27,9 @@ const FENCE: &str = "updater/data-checks/writes/fence";
 #[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
 async fn crash_during_the_soak_loses_nothing_and_unprotected_outage_is_reported() {
     let mut aegis = AegisCluster::new(&[]).await;
-    let mut arguments = aegis.roll_arguments();
-    arguments.truncate(arguments.len() - FAST_ROLL_FLAGS.len());
-    arguments.extend(["--soak", "5m", "--drain-grace", "0s", "--detach"]);
+    let (release, url) = &aegis.new;
+    let flags = ["--soak", "5m", "--drain-grace", "0s", "--detach"];
+    let arguments = release.roll_arguments(url, &flags);
     assert_output(&run_cli(&aegis.cluster, "n1", &arguments).await, 0, &[]);
     let victim = wait_for(WAIT_TIMEOUT, "a node is fenced", async || {
         aegis
@@ -57,8 +57,7 @@ async fn crash_during_the_soak_loses_nothing_and_unprotected_outage_is_reported(
         aegis.nodes[bystander].get("tables").await.is_ok()
     })
     .await;
-    aegis.cluster.start_daemon(&names[bystander]).unwrap();
-    aegis.cluster.wait_for_api(&names[bystander]).await.unwrap();
+    aegis.cluster.start_and_wait(&names[bystander]).await;
 
     // Each crash is followed by a write, until the release is rolled back.
     let host = &aegis.cluster.hosts[victim];
@@ -80,12 +79,7 @@ async fn crash_during_the_soak_loses_nothing_and_unprotected_outage_is_reported(
             })
             .await;
         }
-        let plan = aegis
-            .cluster
-            .api
-            .get("/plans/p-1", WAIT_TIMEOUT)
-            .await
-            .unwrap();
+        let plan = aegis.cluster.get("/plans/p-1").await;
         !plan["plan"]["turned_for"].is_null()
     })
     .await;
@@ -102,27 +96,8 @@ async fn crash_during_the_soak_loses_nothing_and_unprotected_outage_is_reported(
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
 async fn rejected_replay_is_reported_by_the_command_and_does_not_fail_the_plan() {
-    let mut tools = stage::tools(Timings::DEMO);
-    tools
-        .environment
-        .push((FAIL_POINT_ENV.to_owned(), "fail-point".to_owned()));
-    let mut aegis = AegisCluster::with_tools(tools, &[]).await;
     // The crash keeps the database down for the write.
-    fs::write(
-        aegis.cluster.hosts[1].directory.join("fail-point"),
-        "stop.after",
-    )
-    .unwrap();
-    let arguments = [
-        &["--yes", "restart", "--nodes", "n2", "--detach"],
-        &FAST_ROLL_FLAGS[..],
-    ]
-    .concat();
-    assert_output(&run_cli(&aegis.cluster, "n1", &arguments).await, 0, &[]);
-    wait_for(WAIT_TIMEOUT, "the daemon crashes", async || {
-        aegis.cluster.hosts[1].unexpected_exit()
-    })
-    .await;
+    let mut aegis = restart_until_crash("stop.after").await;
     let body = r#"{"sql":"INSERT INTO absent VALUES (1)"}"#;
     let request = format!(
         "POST /api/v1/query HTTP/1.1\r\nx-aegis-replicated: true\r\ncontent-length: {}\r\n\r\n{body}",
@@ -140,32 +115,14 @@ async fn rejected_replay_is_reported_by_the_command_and_does_not_fail_the_plan()
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
 async fn lapsed_protection_is_set_up_again_before_the_stop() {
-    let mut tools = stage::tools(Timings::DEMO);
-    tools
-        .environment
-        .push((FAIL_POINT_ENV.to_owned(), "fail-point".to_owned()));
-    let mut aegis = AegisCluster::with_tools(tools, &[]).await;
+    let mut aegis = restart_until_crash("stop.before").await;
     let directory = aegis.cluster.hosts[1].directory.clone();
-    fs::write(directory.join("fail-point"), "stop.before").unwrap();
-    let arguments = [
-        &["--yes", "restart", "--nodes", "n2", "--detach"],
-        &FAST_ROLL_FLAGS[..],
-    ]
-    .concat();
-    assert_output(&run_cli(&aegis.cluster, "n1", &arguments).await, 0, &[]);
-    wait_for(WAIT_TIMEOUT, "the daemon crashes", async || {
-        aegis.cluster.hosts[1].unexpected_exit()
-    })
-    .await;
     expire_lease(&directory).await;
 
     // The second crash keeps the database down for the write.
     fs::write(directory.join("fail-point"), "stop.after").unwrap();
     aegis.cluster.start_daemon("n2").unwrap();
-    wait_for(WAIT_TIMEOUT, "the daemon crashes", async || {
-        aegis.cluster.hosts[1].unexpected_exit()
-    })
-    .await;
+    wait_for_crash(&mut aegis).await;
     assert!(directory.join(FENCE).exists());
     aegis.nodes[0].write(Model::Sql, 1000).await.unwrap();
     aegis.written.insert(Model::Sql, [1000].into());
@@ -250,4 +207,21 @@ async fn final_losses(aegis: &AegisCluster) -> Vec<String> {
         .filter(|wait| wait["code"] == "data_lost")
         .map(Value::to_string)
         .collect()
+}
+
+/// Starts a cluster and a restart of n2, whose daemon crashes at this fail point.
+async fn restart_until_crash(label: &str) -> AegisCluster {
+    let mut tools = stage::tools(Timings::DEMO);
+    tools.environment = vec![(FAIL_POINT_ENV.to_owned(), "fail-point".to_owned())];
+    let mut aegis = AegisCluster::with_tools(tools, &[]).await;
+    fs::write(aegis.cluster.path("n2", "fail-point"), label).unwrap();
+    let restart = ["--yes", "restart", "--nodes", "n2", "--detach"];
+    assert_output(&run_plan(&aegis.cluster, "n1", &restart).await, 0, &[]);
+    wait_for_crash(&mut aegis).await;
+    aegis
+}
+
+async fn wait_for_crash(aegis: &mut AegisCluster) {
+    let exit = async || aegis.cluster.hosts[1].unexpected_exit();
+    wait_for(WAIT_TIMEOUT, "the daemon crashes", exit).await;
 }

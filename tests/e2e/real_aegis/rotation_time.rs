@@ -12,7 +12,6 @@ mod script;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::stage::{self, run_cli_ok};
@@ -111,14 +110,6 @@ fn print_medians(benchmark: &str, samples: &Samples) {
     }
 }
 
-fn client(address: String) -> Client {
-    Client {
-        address,
-        token: None,
-        sessions: None,
-    }
-}
-
 /// Runs `update`, which brings `nodes` to `version`. Records each node's time out of rotation and
 /// the total under `name`.
 async fn time_update(
@@ -170,9 +161,7 @@ async fn roll_and_roll_back(
     new: &Release,
     samples: &mut Samples,
 ) {
-    let mut cluster = Cluster::form_with_release(stage::tools(Timings::DEMO), old)
-        .await
-        .unwrap();
+    let mut cluster = stage::cluster_of(stage::tools(Timings::DEMO), old).await;
     stage::observe(&cluster).await;
     let _pm2 = match manager {
         Manager::Own => None,
@@ -188,10 +177,10 @@ async fn roll_and_roll_back(
         roll.extend(["--nodes", "n1"]);
     }
     let balancer = ShippedHaproxy::for_cluster(&cluster, "balancer").await;
-    let nodes: Vec<_> = cluster.databases().into_values().map(client).collect();
+    let nodes: Vec<_> = cluster.databases().into_values().map(Client::new).collect();
     let mut written = seed(&nodes, &size.models()[1..]).await;
     let mut journal = Journal::new(cluster.api.clone());
-    let traffic = Traffic::start(client(balancer.port.address()), size.models(), 1000);
+    let traffic = Traffic::start(Client::new(balancer.port.address()), size.models(), 1000);
     let updated = &nodes[..size.updated_nodes()];
     let rollback = vec!["--yes", "rollback"];
     for (name, version, arguments) in [("roll", NEW, roll), ("rollback", OLD, rollback)] {

@@ -61,6 +61,15 @@ pub struct Client {
 }
 
 impl Client {
+    /// Returns a client without a login.
+    pub fn new(address: String) -> Self {
+        Self {
+            address,
+            token: None,
+            sessions: None,
+        }
+    }
+
     /// Sends a request to a path below `/api/v1`, and returns the JSON body of a successful
     /// response.
     pub async fn send(
@@ -108,11 +117,8 @@ impl Client {
         let (name, text) = (id.to_string(), text(id));
         match model {
             Model::Sql => {
-                self.post(
-                    "query",
-                    json!({ "sql": format!("INSERT INTO items VALUES ({id}, '{text}')") }),
-                )
-                .await
+                self.sql(&format!("INSERT INTO items VALUES ({id}, '{text}')"))
+                    .await
             }
             Model::Keys => {
                 self.post("kv/keys", json!({ "key": name, "value": text }))
@@ -156,8 +162,7 @@ impl Client {
         // JSON pointers to the list of records, and to the ID and the value within a record.
         let (response, list_pointer, id, value) = match model {
             Model::Sql => (
-                self.post("query", json!({ "sql": "SELECT * FROM items" }))
-                    .await,
+                self.sql("SELECT * FROM items").await,
                 "/data/rows",
                 "/0",
                 "/1",

@@ -17,14 +17,9 @@ use super::{AegisCluster, OLD};
 use crate::data_loss::assert_output;
 use crate::two_builds::{Build, DatabasePids};
 
-struct UpgradedCluster {
-    aegis: AegisCluster,
-    _install_dir: TempDir,
-}
-
-impl UpgradedCluster {
+impl AegisCluster {
     /// Rolls the databases with the released daemons and these flags, then upgrades the daemons.
-    async fn after_roll(flags: &[&str]) -> Self {
+    async fn upgraded_after_roll(flags: &[&str]) -> Self {
         let install_dir = TempDir::new().unwrap();
         let mut tools = stage::tools(Timings::DEMO);
         tools.updater = Build::Released.install(install_dir.path());
@@ -39,29 +34,23 @@ impl UpgradedCluster {
         let before_upgrade = pids.seen();
         Build::Current.install(install_dir.path());
         for name in aegis.cluster.names() {
-            aegis.cluster.host_mut(&name).unwrap().stop().await.unwrap();
-            aegis.cluster.start_daemon(&name).unwrap();
-            aegis.cluster.wait_for_api(&name).await.unwrap();
+            aegis.cluster.restart_daemon(&name).await;
             run_until_success(&aegis, &name, &["status", "--check"]).await;
         }
         assert_eq!(pids.seen(), before_upgrade, "a database was restarted");
-        Self {
-            aegis,
-            _install_dir: install_dir,
-        }
+        aegis._install_dir = Some(install_dir);
+        aegis
     }
 
     async fn finalize(&self) {
-        run_until_success(&self.aegis, "n1", &["cluster", "finalize", "--yes"]).await;
+        run_until_success(self, "n1", &["cluster", "finalize", "--yes"]).await;
     }
 
     /// Rolls back without any flag, and reads every record back.
     async fn assert_rollback_keeps_data(&self) {
-        let rolled_back = self.aegis.roll_back(&[]).await;
+        let rolled_back = self.roll_back(&[]).await;
         assert_output(&rolled_back, 0, &[&format!("on {OLD}")]);
-        self.aegis
-            .assert_nothing_missing("after the rollback")
-            .await;
+        self.assert_nothing_missing("after the rollback").await;
     }
 }
 
@@ -87,18 +76,18 @@ async fn run_until_success(aegis: &AegisCluster, host: &str, arguments: &[&str])
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a released build: cargo xtask upgrade"]
 async fn rollback_keeps_every_record() {
-    let mut upgraded = UpgradedCluster::after_roll(&[]).await;
+    let mut upgraded = AegisCluster::upgraded_after_roll(&[]).await;
     // The copies predate these writes, so restoring a whole copy would lose them.
-    write(&mut upgraded.aegis, &ALL_MODELS, 2000).await;
+    write(&mut upgraded, &ALL_MODELS, 2000).await;
     upgraded.assert_rollback_keeps_data().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a released build: cargo xtask upgrade"]
 async fn rollback_keeps_every_record_after_finalize() {
-    let mut upgraded = UpgradedCluster::after_roll(&[]).await;
+    let mut upgraded = AegisCluster::upgraded_after_roll(&[]).await;
     upgraded.finalize().await;
-    write(&mut upgraded.aegis, &ALL_MODELS, 2000).await;
+    write(&mut upgraded, &ALL_MODELS, 2000).await;
     upgraded.assert_rollback_keeps_data().await;
 }
 
@@ -108,14 +97,14 @@ async fn rollback_keeps_every_record_after_finalize() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a released build: cargo xtask upgrade"]
 async fn rollback_restores_backed_up_data() {
-    let upgraded = UpgradedCluster::after_roll(&["--back-up-data"]).await;
+    let upgraded = AegisCluster::upgraded_after_roll(&["--back-up-data"]).await;
     upgraded.assert_rollback_keeps_data().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a released build: cargo xtask upgrade"]
 async fn rollback_restores_backed_up_data_after_finalize() {
-    let upgraded = UpgradedCluster::after_roll(&["--back-up-data"]).await;
+    let upgraded = AegisCluster::upgraded_after_roll(&["--back-up-data"]).await;
     upgraded.finalize().await;
     upgraded.assert_rollback_keeps_data().await;
 }

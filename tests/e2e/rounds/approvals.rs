@@ -10,7 +10,7 @@ use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli_ok};
 use serde_json::{Value, json};
 
-use crate::approvals::Approver;
+use crate::approvals::{Approver, set_approvers};
 
 /// Creates the plan, approves and starts it. `key` is the idempotency key of its creation.
 pub async fn start_approved_plan(
@@ -27,17 +27,7 @@ pub async fn start_approved_plan(
         Approver::new(cluster, &names[0]).await,
         Approver::new(cluster, &names[1]).await,
     ];
-    let approvers = names.join(",");
-    let set_scope = [
-        "scope",
-        "set",
-        "shop",
-        "--nodes",
-        "n2",
-        "--approvers",
-        &approvers,
-    ];
-    run_cli_ok(cluster, "n1", &set_scope).await;
+    set_approvers(cluster, "shop", "n2", &names.join(",")).await;
     let (execute, path) = (
         json!({ "plan_id": plan }),
         format!("/plans/{plan}/approvals"),

@@ -1,19 +1,20 @@
 //! A cluster for fault injection. Each member is behind a TCP proxy, so that the links between
-//! members can be cut or delayed.
+//! members can be cut or delayed, or is in its own network namespace.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_testbed::api::Api;
-use aegis_updates_testbed::clock::Clock;
 use aegis_updates_testbed::cluster::host::Host;
-use aegis_updates_testbed::cluster::{Cluster, Tools};
-use aegis_updates_testbed::releases::Recipe;
-use aegis_updates_testbed::support::release::reference_node;
+use aegis_updates_testbed::cluster::{Cluster, Options, Tools};
+use aegis_updates_testbed::stage;
 use aegis_updates_testbed::timings::Timings;
 
 use super::links::{Links, Proxy};
+use crate::namespaces::network::Network;
+use crate::roll_tracker::NAMES;
 
 pub struct FaultCluster {
     /// The underlying testbed cluster.
@@ -25,6 +26,8 @@ pub struct FaultCluster {
     /// An extra host that is prepared to join.
     pub extra_host: Option<Host>,
     proxies: Vec<Proxy>,
+    /// The hosts' namespaces. Declared last, so that the processes stop before it is removed.
+    pub network: Option<Arc<Network>>,
 }
 
 pub const EXTRA_HOST: &str = "n4";
@@ -43,13 +46,10 @@ pub const TIMINGS: Timings = Timings {
 };
 
 /// Returns the binaries, timings and clock for a new cluster.
-pub fn tools() -> Tools {
+fn tools() -> Tools {
     Tools {
         updater: PathBuf::from(env!("CARGO_BIN_EXE_aegis-updates")),
-        reference_node: reference_node(),
-        timings: TIMINGS,
-        clock: Clock::start(),
-        environment: Vec::new(),
+        ..stage::tools(TIMINGS)
     }
 }
 
@@ -58,14 +58,12 @@ impl FaultCluster {
         let tools = Tools { timings, ..tools() };
         let links = Links::default();
         let mut proxies = Vec::new();
-        let installed = Recipe::healthy("1.0.0");
-        let formed = Cluster::form_customized(tools, &installed, |host| {
+        let mut add_proxy = |host: &mut Host| {
             let proxy = links.start_proxy(&host.name, host.ports.members.socket());
             host.advertised = Some(proxy.address.to_string());
             proxies.push(proxy);
-            Ok(())
-        });
-        let cluster = formed.await.unwrap();
+        };
+        let cluster = stage::form(tools, Options::default().customize(&mut add_proxy)).await;
         let test_cluster = Self {
             links,
             proxies,
@@ -75,14 +73,27 @@ impl FaultCluster {
         test_cluster
     }
 
+    /// Gives each host its own network namespace instead of a proxy.
+    pub async fn in_namespaces() -> Self {
+        let net = Network::create(&NAMES);
+        let mut enter =
+            |host: &mut Host| host.move_to(net.address(&host.name), net.enter(&host.name));
+        let mut options = Options::default().customize(&mut enter);
+        options.origin = Some(net.own_address());
+        let mut test_cluster = Self::without_proxies(stage::form(tools(), options).await);
+        test_cluster.network = Some(Arc::new(net));
+        test_cluster
+    }
+
     /// Wraps a cluster whose members connect to each other directly.
-    pub fn without_proxies(cluster: Cluster) -> Self {
+    fn without_proxies(cluster: Cluster) -> Self {
         Self {
             cluster,
             links: Links::default(),
             restarts: 0,
             extra_host: None,
             proxies: Vec::new(),
+            network: None,
         }
     }
 

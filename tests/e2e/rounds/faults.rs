@@ -11,7 +11,6 @@ use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::http;
-use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::trace::Fault;
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use serde_json::json;
@@ -52,9 +51,7 @@ pub async fn inject_fault(
 ) -> Result<Fault, String> {
     let clock = test_cluster.cluster.tools.clock;
     let mut from_ms = clock.now_ms();
-    let names = test_cluster.cluster.names();
-    let others = names.into_iter().filter(|name| name != target);
-    let others: Vec<String> = others.collect();
+    let others = test_cluster.cluster.others(target);
     match script.fault {
         // The fault starts only when the member has been removed.
         FaultKind::Removed => {
@@ -298,12 +295,7 @@ async fn limit_descriptors(test_cluster: &mut FaultCluster, name: &str) -> Resul
 /// directory.
 async fn start_without_data(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
     test_cluster.kill(name).await;
-    let data = test_cluster
-        .cluster
-        .host(name)
-        .unwrap()
-        .directory
-        .join("updater");
+    let data = test_cluster.cluster.path(name, "updater");
     let aside = data.with_extension("aside");
     let move_directory = |from: &std::path::Path, to: &std::path::Path| {
         fs::rename(from, to).map_err(|why| format!("{}: {why}", from.display()))
@@ -340,12 +332,4 @@ async fn wait_for_exit(test_cluster: &mut FaultCluster, name: &str) -> Result<()
 pub async fn wait_for_api(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
     let result = test_cluster.cluster.wait_for_api(name).await;
     result.map_err(|error| error.to_string())
-}
-
-/// Waits for a leader and returns its node name.
-pub async fn leader(test_cluster: &FaultCluster) -> String {
-    wait_for(WAIT_TIMEOUT, "a leader is elected", async || {
-        test_cluster.cluster.leader().await.ok()
-    })
-    .await
 }

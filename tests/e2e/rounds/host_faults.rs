@@ -82,12 +82,7 @@ fn mount(arguments: &[&str]) -> Result<(), String> {
 /// that are already open. If it exits on a failed write, it is restarted once the directory is
 /// writable again.
 pub async fn make_read_only(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
-    let data = test_cluster
-        .cluster
-        .host(name)
-        .unwrap()
-        .directory
-        .join("updater");
+    let data = test_cluster.cluster.path(name, "updater");
     let guard = mount_read_only(&data)?;
     sleep(READ_ONLY_TIME).await;
     drop(guard);
@@ -98,12 +93,7 @@ pub async fn make_read_only(test_cluster: &mut FaultCluster, name: &str) -> Resu
 /// Runs the daemon under libfaketime, and makes its wall clock jump several times.
 pub async fn jump_clock(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
     // libfaketime rereads the clock offset from this file.
-    let offset = test_cluster
-        .cluster
-        .host(name)
-        .unwrap()
-        .directory
-        .join("offset");
+    let offset = test_cluster.cluster.path(name, "offset");
     let jump = |to: &str| fs::write(&offset, to).unwrap();
     jump("+0");
     test_cluster.kill(name).await;

@@ -11,6 +11,7 @@ use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::programs::words;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -49,10 +50,7 @@ pub async fn remove_extra_host(test_cluster: &mut FaultCluster) -> Result<(), St
     became_learner.await?;
     remove(test_cluster, EXTRA_HOST).await?;
     test_cluster.kill(EXTRA_HOST).await;
-    let host = test_cluster
-        .cluster
-        .host(EXTRA_HOST)
-        .map_err(|why| why.to_string())?;
+    let host = test_cluster.cluster.host(EXTRA_HOST)?;
     kill_processes_under(&host.directory);
     test_cluster
         .cluster
@@ -113,8 +111,7 @@ pub async fn restart_removed_and_rejoin(
 async fn check_old_id_rejected(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
     let log = test_cluster.cluster.host(name).unwrap().daemon_log();
     let log_offset = fs::read_to_string(&log).unwrap_or_default().len();
-    let mut journal = Journal::new(test_cluster.api().clone());
-    journal.fetch_new().await.map_err(|why| why.to_string())?;
+    let mut journal = Journal::read(test_cluster.api()).await?;
     let first_record = journal.records.len();
     let before = members(test_cluster).await?;
     test_cluster.start(name).await;
@@ -155,7 +152,7 @@ async fn check_old_id_rejected(test_cluster: &mut FaultCluster, name: &str) -> R
     // Retry, because an election counts as expected only once a later journal record shows its
     // reason.
     retry_until_ok(async || {
-        journal.fetch_new().await.map_err(|why| why.to_string())?;
+        journal.fetch_new().await?;
         unexpected_election(&journal, first_record).map_or(Ok(()), Err)
     })
     .await
@@ -213,39 +210,22 @@ async fn rejoin(
 }
 
 async fn join(test_cluster: &FaultCluster, name: &str) -> Result<(), String> {
-    let host = test_cluster
-        .cluster
-        .host(name)
-        .map_err(|why| why.to_string())?;
+    let host = test_cluster.cluster.host(name)?;
     let key = format!("join-{name}-{}", test_cluster.cluster.tools.clock.now_ms());
     let path = "/cluster/join-tokens";
     let token = test_cluster
         .api()
         .post(path, &json!({}), &key, WAIT_TIMEOUT)
-        .await;
-    let token = token.map_err(|why| why.to_string())?;
+        .await?;
     let secret = token["secret"]
         .as_str()
         .ok_or("the response contains no join token")?;
-    let file = host.directory.join("join-token");
-    fs::write(&file, secret).map_err(|why| why.to_string())?;
-    let (config, file) = (host.config_path(), file.to_string_lossy());
-    let config = config.to_string_lossy();
-    let arguments = [
-        "cluster",
-        "join",
-        "--config",
-        &config,
-        "--join-token-file",
-        &file,
-    ];
     // The same host may retry with the same token.
     retry_until_ok(async || {
         let output = host
-            .run(test_cluster.cluster.tools.command(), &arguments)
-            .await;
-        let output = output.map_err(|why| why.to_string())?;
-        let text = String::from_utf8_lossy(&output.stderr);
+            .join(test_cluster.cluster.tools.command(), secret)
+            .await?;
+        let text = words(&output);
         output.status.success().then_some(()).ok_or_else(|| {
             let status = output.status;
             format!("{name} failed to join: {status}, {text}")
@@ -288,16 +268,14 @@ async fn members(test_cluster: &FaultCluster) -> Result<BTreeSet<String>, String
     let response = test_cluster
         .api()
         .get("/cluster/members", WAIT_TIMEOUT)
-        .await;
-    let response = response.map_err(|why| why.to_string())?;
+        .await?;
     let members = response["members"].as_array().into_iter().flatten();
     let names = members.filter_map(|member| member["node"].as_str());
     Ok(names.map(str::to_owned).collect())
 }
 
 async fn count_members(test_cluster: &FaultCluster, role: &str) -> Result<usize, String> {
-    let response = test_cluster.api().get("/cluster", WAIT_TIMEOUT).await;
-    let response = response.map_err(|why| why.to_string())?;
+    let response = test_cluster.api().get("/cluster", WAIT_TIMEOUT).await?;
     Ok(response[role].as_array().map_or(0, Vec::len))
 }
 

@@ -28,16 +28,16 @@ pub mod script;
 mod trace;
 mod under_load;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::path::Path;
 
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_testbed::rules;
 use aegis_updates_testbed::support::prerequisites::require_program;
+use aegis_updates_testbed::tally::Tally;
 use aegis_updates_testbed::trace::Trace;
 use aegis_updates_testbed::variables::env_number;
 use script::{FAULT_KINDS, FAULTY_RELEASES, FaultKind, ReleaseKind, Script};
-use tokio::time::Instant;
 
 use self::fault_cluster::{FaultCluster, TIMINGS};
 use self::runner::run_round;
@@ -55,21 +55,16 @@ const MIN_INJECTIONS: usize = 3;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rounds() {
-    let seeds = match env_number("ROUNDS") {
-        Some(count) => {
-            let from = env_number("FROM").unwrap_or(0);
-            (from..from + count).collect()
-        }
-        None => DEFAULT_ROUNDS.to_vec(),
-    };
+    let seeds = selected_rounds(&DEFAULT_ROUNDS);
     for script in seeds.iter().copied().map(Script::from_seed) {
         host_faults::require_prerequisites(script.fault);
         if script.haproxy {
             require_program("haproxy");
         }
     }
-    let mut tally = Tally::default();
-    let started_at = Instant::now();
+    let mut tally = Tally::new("daemons");
+    // The combinations of fault and step that were injected.
+    let mut pairs = BTreeSet::new();
     // The previous round's cluster, if it can be reused, and whether it ran behind HAProxy.
     let mut reusable: Option<(FaultCluster, bool)> = None;
     for seed in seeds {
@@ -82,7 +77,8 @@ async fn rounds() {
                 Some((test_cluster, _)) => test_cluster,
                 None => FaultCluster::new(TIMINGS).await,
             };
-        let round_violations = run_and_check_round(&mut test_cluster, &script, &mut tally).await;
+        let round_violations =
+            run_and_check_round(&mut test_cluster, &script, &mut tally, &mut pairs).await;
         // Reuse the cluster only if the round left it clean. A database that ignores SIGTERM would
         // block every later round.
         let ignores_sigterm = script.release == ReleaseKind::IgnoreTerm;
@@ -99,10 +95,9 @@ async fn rounds() {
         }
         tally.violations.extend(round_violations);
     }
-    tally.print(started_at.elapsed().as_secs());
-    let undertested_faults = tally.undertested_faults();
-    assert!(tally.violations.is_empty(), "{:#?}", tally.violations);
-    assert!(tally.runs > 0);
+    tally.outcomes.insert("pairs".to_owned(), pairs.len());
+    let undertested_faults = undertested_faults(&tally);
+    tally.finish();
     assert!(
         undertested_faults.is_empty(),
         "faults injected too rarely: {undertested_faults:?}"
@@ -114,18 +109,12 @@ async fn run_and_check_round(
     test_cluster: &mut FaultCluster,
     script: &Script,
     tally: &mut Tally,
+    pairs: &mut BTreeSet<(&'static str, &'static str)>,
 ) -> Vec<String> {
     let result = run_round(test_cluster, script).await;
-    let path = trace_path(script.seed);
-    result.trace.write(&path).unwrap();
+    let name = format!("rounds/round-{}", script.seed);
     let mut round_violations = result.errors;
-    round_violations.extend(rules::violations(&result.trace));
-    if check_trace_file(&path) != rules::violations(&result.trace) {
-        round_violations.push(format!(
-            "the trace read back from {} has different violations",
-            path.display()
-        ));
-    }
+    round_violations.extend(save_and_check(&result.trace, &name));
     let round_violations: Vec<String> = round_violations
         .into_iter()
         .map(|violation| format!("round {}: {violation}", script.seed))
@@ -138,24 +127,18 @@ async fn run_and_check_round(
     let shown = round_violations.iter().take(VIOLATIONS_SHOWN);
     shown.for_each(|violation| println!("  {violation}"));
     // Record what this round covered.
-    tally.runs += 1;
     if result.injected {
-        tally
-            .pairs
-            .insert((script.fault.name(), script.step.name()));
-        *tally.faults.entry(script.fault.name()).or_default() += 1;
+        pairs.insert((script.fault.name(), script.step.name()));
+        tally.count_run(script.fault.name());
     } else {
-        *tally.faults.entry("not_reached").or_default() += 1;
+        tally.count_run("not_reached");
     }
-    *tally
-        .covered
-        .entry(format!("{:?}", script.release))
-        .or_default() += 1;
+    tally.cover(format!("{:?}", script.release));
     if script.with_background_activity {
-        *tally.covered.entry("approved".to_owned()).or_default() += 1;
+        tally.cover("approved");
     }
     if script.haproxy {
-        *tally.covered.entry("haproxy".to_owned()).or_default() += 1;
+        tally.cover("haproxy");
     }
     for activity_name in result
         .trace
@@ -163,70 +146,43 @@ async fn run_and_check_round(
         .iter()
         .filter_map(background::coverage_name)
     {
-        *tally.covered.entry(activity_name.to_owned()).or_default() += 1;
+        tally.cover(activity_name);
     }
     for status in result.statuses {
-        *tally.covered.entry(status.replace(' ', "_")).or_default() += 1;
+        tally.cover(status.replace(' ', "_"));
     }
     round_violations
 }
 
-/// Returns the violations in a saved trace, as `cargo xtask demo --check` would.
-pub fn check_trace_file(path: &Path) -> Vec<String> {
-    rules::violations(&Trace::read(path).unwrap())
+/// Returns the rounds that `ROUNDS` and `FROM` select.
+pub fn selected_rounds(default: &[u64]) -> Vec<u64> {
+    let from = env_number("FROM").unwrap_or(0);
+    env_number("ROUNDS").map_or(default.to_vec(), |count| (from..from + count).collect())
 }
 
-fn trace_path(seed: u64) -> PathBuf {
-    let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("rounds");
-    std::fs::create_dir_all(&directory).unwrap();
-    directory.join(format!("round-{seed}.jsonl"))
-}
-
-/// Statistics over all rounds of a run.
-#[derive(Default)]
-struct Tally {
-    runs: usize,
-    violations: Vec<String>,
-    /// The number of rounds per injected fault. `not_reached` counts the rounds without one.
-    faults: BTreeMap<&'static str, usize>,
-    /// The number of occurrences of each release kind, optional feature and final plan status.
-    covered: BTreeMap<String, usize>,
-    /// The pairs of fault and step that were injected.
-    pairs: BTreeSet<(&'static str, &'static str)>,
-}
-
-impl Tally {
-    /// Returns the faults that were injected too rarely. Empty for a short run.
-    fn undertested_faults(&self) -> Vec<&'static str> {
-        if self.runs < FULL_COVERAGE_ROUNDS {
-            return Vec::new();
-        }
-        println!("at least: every fault {MIN_INJECTIONS} times");
-        let injections = |fault: &FaultKind| self.faults.get(fault.name()).copied().unwrap_or(0);
-        let undertested = FAULT_KINDS
-            .iter()
-            .filter(|fault| injections(fault) < MIN_INJECTIONS);
-        undertested.map(|fault| fault.name()).collect()
+/// Saves a trace, and returns its violations. Checking the saved file must give the same result.
+pub fn save_and_check(trace: &Trace, name: &str) -> Vec<String> {
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}.jsonl"));
+    std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+    trace.write(&path).unwrap();
+    let mut violations = rules::violations(trace);
+    if rules::violations(&Trace::read(&path).unwrap()) != violations {
+        violations.push(format!("{} has different violations", path.display()));
     }
+    violations
+}
 
-    /// Prints the summary line, in the format that `cargo xtask suites` parses.
-    fn print(&self, seconds: u64) {
-        let format_counts = |counts: Vec<(String, usize)>| {
-            let words = counts.iter().map(|(name, count)| format!("{name}={count}"));
-            words.collect::<Vec<_>>().join(" ")
-        };
-        let faults = self.faults.iter();
-        let faults = faults.map(|(name, count)| ((*name).to_owned(), *count));
-        let mut covered = self.covered.clone();
-        covered.insert("pairs".to_owned(), self.pairs.len());
-        println!(
-            "net daemons: runs={} violations={} seconds={seconds} faults: {} covered: {}",
-            self.runs,
-            self.violations.len(),
-            format_counts(faults.collect()),
-            format_counts(covered.into_iter().collect())
-        );
+/// Returns the faults that were injected too rarely. Empty for a short run.
+fn undertested_faults(tally: &Tally) -> Vec<&'static str> {
+    if tally.runs < FULL_COVERAGE_ROUNDS {
+        return Vec::new();
     }
+    println!("at least: every fault {MIN_INJECTIONS} times");
+    let injections = |fault: &FaultKind| tally.faults.get(fault.name()).copied().unwrap_or(0);
+    let undertested = FAULT_KINDS
+        .iter()
+        .filter(|fault| injections(fault) < MIN_INJECTIONS);
+    undertested.map(|fault| fault.name()).collect()
 }
 
 #[test]

@@ -9,7 +9,6 @@ use std::time::Duration;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_testbed::balancer::Balancer;
 use aegis_updates_testbed::haproxy::Haproxy;
 use aegis_updates_testbed::install_watcher::InstallWatcher;
 use aegis_updates_testbed::journal::Journal;
@@ -18,7 +17,7 @@ use aegis_updates_testbed::load_balancer::LoadBalancer;
 use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::sampler::Sampler;
-use aegis_updates_testbed::scenario_run::{CONNECTIONS, RATE_PER_S};
+use aegis_updates_testbed::scenario_run::start_load;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_until;
 use aegis_updates_testbed::trace::{Fault, FinalState, Plan, Trace, TraceEvent};
@@ -27,7 +26,7 @@ use tokio::time::{Instant, sleep};
 
 use super::background::BackgroundActivity;
 use super::fault_cluster::{EXTRA_HOST, FaultCluster};
-use super::faults::{inject_fault, leader};
+use super::faults::inject_fault;
 use super::operator::{execute, publish, request_rollback, trace_plan};
 use super::script::{FaultKind, FaultTarget, ReleaseKind, Script};
 use super::{membership, recovery, trace};
@@ -233,29 +232,16 @@ impl Monitors {
         let paths = paths.map(|host| (host.name.clone(), host.install_path()));
         let watcher = InstallWatcher::start(paths.collect(), clock).unwrap();
         let load_balancer = start_balancer(test_cluster, script).await;
-        let all_in_rotation = async || load_balancer.in_rotation().len() == cluster.hosts.len();
-        wait_until(
-            WAIT_TIMEOUT,
-            "every database is in rotation",
-            all_in_rotation,
-        )
-        .await;
-        let load_config = load::LoadConfig {
-            balancer: load_balancer.address(),
-            connections: CONNECTIONS,
-            rate_per_s: RATE_PER_S,
-            write_every: load::WRITE_EVERY,
-            prefix: format!("round-{}", script.seed),
-        };
-        let load = Load::start(&load_config, clock);
+        let prefix = format!("round-{}", script.seed);
+        let load = start_load(cluster, &*load_balancer, &prefix, load::WRITE_EVERY);
+        let load = load.await.unwrap();
         wait_until(
             WAIT_TIMEOUT,
             "the load generator is sending requests",
             async || load.sent() > 50,
         )
         .await;
-        let mut journal = Journal::new(cluster.api.clone());
-        journal.fetch_new().await.unwrap();
+        let journal = Journal::read(&cluster.api).await.unwrap();
         Self {
             first_record: journal.records.len(),
             from_ms: clock.now_ms(),
@@ -291,10 +277,7 @@ async fn start_balancer(test_cluster: &FaultCluster, script: &Script) -> Box<dyn
     if script.haproxy {
         return Box::new(Haproxy::start(cluster, AGENT_CHECK_INTERVAL).unwrap());
     }
-    let backends = cluster.hosts.iter().map(|host| host.backend()).collect();
-    let bind_address = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
-    let balancer = Balancer::start(bind_address, backends, cluster.tools.clock);
-    Box::new(balancer.await.unwrap())
+    Box::new(cluster.start_balancer().await.unwrap())
 }
 
 /// Waits for the script's step, and returns the fault's target node. Returns `None` if the plan
@@ -341,7 +324,7 @@ async fn wait_for_target(
         FaultTarget::Updating => updating_node,
         FaultTarget::Leader => match known_leader {
             Some(known_leader) => known_leader,
-            None => leader(test_cluster).await,
+            None => test_cluster.cluster.wait_for_leader().await,
         },
         FaultTarget::Other => {
             let names = test_cluster.cluster.names();

@@ -25,7 +25,6 @@ use super::{check_fences, clients, fence_event, wait_for_end, write};
 use crate::quorum_loss::{StopMode, resume_daemons, stop_daemons};
 use crate::roll_tracker::NAMES;
 use crate::rounds::fault_cluster::FaultCluster;
-use crate::rounds::faults::leader;
 
 /// The one-way link delay. A response must still arrive well within a heartbeat.
 const DELAY: Duration = Duration::from_millis(25);
@@ -89,7 +88,7 @@ impl Fixture {
     async fn interrupt_snapshot(&mut self, victim: Victim, mode: StopMode, step: Step) -> bool {
         // Assign the roles: the leader, the follower that proposes, and a third member that stays
         // up.
-        let leader_index = leader(&self.test_cluster).await;
+        let leader_index = self.test_cluster.cluster.wait_for_leader().await;
         let leader_index = NAMES.iter().position(|name| *name == leader_index).unwrap();
         let (proposer, bystander) = ((leader_index + 1) % 3, (leader_index + 2) % 3);
         let victim_index = match victim {

@@ -45,8 +45,7 @@ async fn flip_state_bit(cluster: &mut Cluster, name: &str, mask: u8) {
         row[offset + 1] ^= mask;
         store.put_cf(&state, "scope/shop", row).unwrap();
     }
-    cluster.start_daemon(name).unwrap();
-    cluster.wait_for_api(name).await.unwrap();
+    cluster.start_and_wait(name).await;
     run_cli_ok(cluster, name, &["scope", "show", "shop"]).await;
 }
 

@@ -88,8 +88,7 @@ fn fence_event(snapshot: &Snapshot) -> TraceEvent {
 /// Checks the recorded writes and fences against the journal. Returns the longest fence's duration
 /// in milliseconds.
 async fn check_fences(cluster: &Cluster, events: Vec<TraceEvent>) -> u64 {
-    let mut journal = Journal::new(cluster.api.clone());
-    journal.fetch_new().await.unwrap();
+    let journal = Journal::read(&cluster.api).await.unwrap();
     let mut trace = Trace {
         events,
         ..Trace::default()

@@ -10,8 +10,7 @@ use std::time::Duration;
 use aegis_updates_core::base::version::Supported;
 use aegis_updates_core::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::api::ApiResponse;
-use aegis_updates_testbed::cluster::Cluster;
-use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::cluster::{Cluster, Options};
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::timings::Timings;
 use aegis_updates_testbed::{scenarios, stage};
@@ -82,10 +81,8 @@ impl MixedCluster {
         let mut tools = stage::tools(timings);
         tools.updater = Build::Released.install(binary_dir.path());
         tools.environment = raft_snapshot::environment();
-        let cluster = Cluster::form(tools, &Recipe::healthy("1.0.0"))
-            .await
-            .unwrap();
-        let formed = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
+        let cluster = stage::form(tools, Options::default()).await;
+        let formed = cluster.get("/cluster").await;
         let builds = cluster
             .names()
             .into_iter()
@@ -186,11 +183,7 @@ impl MixedCluster {
     /// Starts a plan for these nodes, and waits until one of them is being updated. Returns the
     /// plan's ID.
     pub async fn begin_plan(&mut self, version: &str, nodes: &[&str]) -> String {
-        let published = self
-            .cluster
-            .publish(&Recipe::healthy(version), version)
-            .await;
-        let (release, url) = published.unwrap();
+        let (release, url) = self.cluster.publish_healthy(version, version).await;
         let mut body =
             scenarios::plan_body(&self.cluster, &release, &url, OnNodeFailure::RollbackNode);
         body["nodes"] = json!(nodes);

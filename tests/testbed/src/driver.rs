@@ -64,7 +64,7 @@ async fn run_demo(options: &Options) -> Result<Vec<ScenarioResult>, Error> {
         "Three nodes, shortened timings, {RATE_PER_S} requests/s through a balancer, no retries."
     ));
     show_progress("  forming the cluster");
-    let mut cluster = Cluster::form(tools, &Recipe::healthy("1.0.0")).await?;
+    let mut cluster = Cluster::form(tools, Default::default()).await?;
     let results = run_scenarios(&mut cluster, options).await;
     if results.is_err() || options.keep {
         print_line(&format!(

@@ -52,6 +52,13 @@ impl Journal {
         }
     }
 
+    /// Returns a journal with all records so far.
+    pub async fn read(api: &Api) -> Result<Self, Error> {
+        let mut journal = Self::new(api.clone());
+        journal.fetch_new().await?;
+        Ok(journal)
+    }
+
     /// Fetches all new records, and returns the number of records before the call.
     pub async fn fetch_new(&mut self) -> Result<usize, Error> {
         let previous_len = self.records.len();

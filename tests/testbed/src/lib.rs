@@ -108,6 +108,8 @@ pub mod summary;
 #[cfg(feature = "testing")]
 pub mod support;
 #[cfg(feature = "testing")]
+pub mod tally;
+#[cfg(feature = "testing")]
 pub mod timings;
 #[cfg(feature = "testing")]
 pub mod trace_builder;

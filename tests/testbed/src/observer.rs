@@ -88,6 +88,11 @@ impl Observer {
         lock(&self.observations).clone()
     }
 
+    /// Returns the process that currently runs a node's database.
+    pub fn instance(&self, name: &str) -> Option<ProcessInstance> {
+        Some(self.observations().running(name)?.instance)
+    }
+
     /// Stops observing, waits for pending digests and returns the observations.
     pub async fn finish(mut self) -> Observations {
         self.stop = None;

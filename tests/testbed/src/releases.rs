@@ -50,6 +50,22 @@ impl Release {
         })
     }
 
+    /// Returns the CLI arguments of `command` for this release at `url`, followed by `flags`.
+    pub fn arguments<'a>(
+        &'a self,
+        command: &[&'a str],
+        url: &'a str,
+        flags: &[&'a str],
+    ) -> Vec<&'a str> {
+        let source = [&self.version, "--url", url, "--sha256", &self.sha256];
+        [command, &source, flags].concat()
+    }
+
+    /// Returns the CLI arguments that roll this release out without a prompt.
+    pub fn roll_arguments<'a>(&'a self, url: &'a str, flags: &[&'a str]) -> Vec<&'a str> {
+        self.arguments(&["--yes", "roll"], url, flags)
+    }
+
     /// Copies the binary to `out`, with its permissions.
     pub async fn copy(&self, out: &Path) -> Result<Self, Error> {
         let mut command = Command::new("cp");

@@ -8,7 +8,7 @@ use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::journal::fact::Fact;
 use serde_json::Value;
 
-use super::balancer::{Balancer, EventKind};
+use super::balancer::EventKind;
 use super::cluster::Cluster;
 use super::error::Error;
 use super::journal::Journal;
@@ -106,11 +106,7 @@ struct Printed {
 impl ScenarioRun {
     /// Starts the built-in balancer, the observer and the load, and then the plan.
     pub async fn journal_start(cluster: &Cluster, spec: ScenarioSpec) -> Result<Self, Error> {
-        let backends = cluster.hosts.iter().map(|host| host.backend()).collect();
-        let any_port = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
-        let balancer = Balancer::start(any_port, backends, cluster.tools.clock)
-            .await
-            .map_err(Error::io("start", "the balancer"))?;
+        let balancer = cluster.start_balancer().await?;
         Self::start_behind(Box::new(balancer), cluster, spec).await
     }
 
@@ -124,33 +120,17 @@ impl ScenarioRun {
         show_progress("  starting the clients");
         // Start observing, and wait until every database is healthy and in rotation.
         let clock = cluster.tools.clock;
-        let databases = cluster
-            .hosts
-            .iter()
-            .map(|host| host.observer_target())
-            .collect();
-        let observer =
-            Observer::start(databases, clock).map_err(Error::io("start", "the observer"))?;
+        let observer = cluster.start_observer()?;
         wait_all_healthy(cluster, &observer).await?;
-        wait_all_in_rotation(cluster, load_balancer.as_ref()).await?;
         // Start the load and let it warm up.
-        let load = Load::start(
-            &load::LoadConfig {
-                balancer: load_balancer.address(),
-                connections: CONNECTIONS,
-                rate_per_s: RATE_PER_S,
-                write_every: spec.write_every,
-                prefix: format!("act-{}", spec.name),
-            },
-            clock,
-        );
+        let prefix = format!("act-{}", spec.name);
+        let load = start_load(cluster, &*load_balancer, &prefix, spec.write_every).await?;
         wait_until(WAIT_TIMEOUT, "the load generator is running", async || {
             load.sent() > REQUESTS_BEFORE_AND_AFTER
         })
         .await?;
         // Skip the existing journal records, then start the plan.
-        let mut journal = Journal::new(cluster.api.clone());
-        journal.fetch_new().await?;
+        let journal = Journal::read(&cluster.api).await?;
         let journal_start = journal.records.len();
         let initial_leader = journal.leader().map(ToString::to_string);
         let printer = EventPrinter::starting_now(clock, spec.quiet);
@@ -328,16 +308,23 @@ pub async fn wait_all_healthy(cluster: &Cluster, observer: &Observer) -> Result<
     .await
 }
 
-async fn wait_all_in_rotation(
+/// Waits until every database is in rotation, and starts the clients. Their keys begin with `prefix`.
+pub async fn start_load(
     cluster: &Cluster,
-    load_balancer: &dyn LoadBalancer,
-) -> Result<(), Error> {
-    let count = cluster.hosts.len();
-    let description = "every database is in rotation";
-    wait_until(WAIT_TIMEOUT, description, async || {
-        load_balancer.in_rotation().len() == count
-    })
-    .await
+    balancer: &dyn LoadBalancer,
+    prefix: &str,
+    write_every: u64,
+) -> Result<Load, Error> {
+    let has_all = async || balancer.in_rotation().len() == cluster.hosts.len();
+    wait_until(WAIT_TIMEOUT, "every database is in rotation", has_all).await?;
+    let config = load::LoadConfig {
+        balancer: balancer.address(),
+        connections: CONNECTIONS,
+        rate_per_s: RATE_PER_S,
+        write_every,
+        prefix: prefix.to_owned(),
+    };
+    Ok(Load::start(&config, cluster.tools.clock))
 }
 
 async fn start_plan(cluster: &Cluster, action: &PlanAction, key: &str) -> Result<PlanId, Error> {

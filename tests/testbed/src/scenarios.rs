@@ -48,16 +48,10 @@ pub async fn roll(cluster: &mut Cluster, recipe: &Recipe) -> Result<FinishedScen
     let action = PlanAction::Roll(plan_body(cluster, &release, &url, OnNodeFailure::default()));
     let spec = ScenarioSpec::new("a", title, action);
     let mut run = ScenarioRun::journal_start(cluster, spec).await?;
-    let plan = run.plan;
     let status = run.wait_for_plan(cluster).await?;
     let expected = expected(cluster, &release, &before, "Completed");
     cluster.installed = release;
-    let result = run.finish(cluster, status, expected).await?;
-    Ok(FinishedScenario {
-        result,
-        plan,
-        before,
-    })
+    finish(run, cluster, status, expected, before).await
 }
 
 /// Scenario b: the release never becomes healthy on the second node, so the first two nodes are
@@ -85,15 +79,9 @@ pub async fn fail_on_second_node(cluster: &mut Cluster) -> Result<FinishedScenar
     ));
     let spec = ScenarioSpec::new("b", title, order);
     let mut run = ScenarioRun::journal_start(cluster, spec).await?;
-    let plan = run.plan;
     let status = run.wait_for_plan(cluster).await?;
     let expected = expected_rollback(cluster, &release, &[first.clone(), second.clone()]);
-    let result = run.finish(cluster, status, expected).await?;
-    Ok(FinishedScenario {
-        result,
-        plan,
-        before,
-    })
+    finish(run, cluster, status, expected, before).await
 }
 
 /// Scenario c: kills the leader's daemon while a database is restarting, then restarts the daemon.
@@ -108,7 +96,6 @@ pub async fn kill_leader(cluster: &mut Cluster) -> Result<FinishedScenario, Erro
     let action = PlanAction::Roll(plan_body(cluster, &release, &url, OnNodeFailure::default()));
     let spec = ScenarioSpec::new("c", title, action);
     let mut run = ScenarioRun::journal_start(cluster, spec).await?;
-    let plan = run.plan;
     wait_for_restarts::<1>(&mut run).await?;
     let leader = run.journal.leader().map(ToString::to_string);
     let leader = leader.ok_or_else(|| Error("no leader is known".to_owned()))?;
@@ -129,12 +116,7 @@ pub async fn kill_leader(cluster: &mut Cluster) -> Result<FinishedScenario, Erro
     // Killing the daemon forced a leader change.
     expected.order = scenario_result::UpdateOrder::NoneWhileLeading;
     cluster.installed = release;
-    let result = run.finish(cluster, status, expected).await?;
-    Ok(FinishedScenario {
-        result,
-        plan,
-        before,
-    })
+    finish(run, cluster, status, expected, before).await
 }
 
 /// Scenario d: rolls back a completed update with one request, while the download server (the
@@ -152,16 +134,10 @@ pub async fn roll_back(
     let action = PlanAction::Rollback(roll.plan);
     let spec = ScenarioSpec::new("d", title, action);
     let mut run = ScenarioRun::journal_start(cluster, spec).await?;
-    let plan = run.plan;
     let status = run.wait_for_plan(cluster).await?;
     let expected = expected(cluster, &release, &before, "Completed");
     cluster.installed = release;
-    let result = run.finish(cluster, status, expected).await?;
-    Ok(FinishedScenario {
-        result,
-        plan,
-        before,
-    })
+    finish(run, cluster, status, expected, before).await
 }
 
 /// Builds the body of `POST /plan` with the cluster's shortened timings.
@@ -262,6 +238,20 @@ async fn wait_for_restarts<const N: usize>(run: &mut ScenarioRun) -> Result<[Str
         nodes.first_chunk::<N>().cloned().map(Ok)
     })
     .await?
+}
+
+async fn finish(
+    run: ScenarioRun,
+    cluster: &Cluster,
+    status: String,
+    expected: Expected,
+    before: Release,
+) -> Result<FinishedScenario, Error> {
+    Ok(FinishedScenario {
+        plan: run.plan,
+        result: run.finish(cluster, status, expected).await?,
+        before,
+    })
 }
 
 fn file_name(recipe: &Recipe) -> String {

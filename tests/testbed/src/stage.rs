@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use aegis_updates_api::scopes::{Scope, Scopes};
 use aegis_updates_core::base::failure::Class;
+use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::state_machine::scope_status::{Residency, Transition};
 use rustix::process::{Pid, Signal, kill_process};
@@ -15,10 +16,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::clock::Clock;
 use crate::cluster::host::Host;
-use crate::cluster::{Cluster, Tools};
+use crate::cluster::{Cluster, Installed, Options, Tools};
 use crate::journal::{Journal, Record};
 use crate::observer::Observer;
-use crate::releases::Recipe;
+use crate::releases::{Recipe, Release};
 use crate::scenario_run;
 use crate::support::release::reference_node;
 use crate::support::wait::wait_for;
@@ -69,19 +70,26 @@ pub fn tools(timings: Timings) -> Tools {
 pub async fn cluster_with(timings: Timings, installed: &Recipe) -> Cluster {
     let tools = tools(timings);
     println!("{}", tools.timings);
-    let formed = Cluster::form(tools, installed).await;
+    let installed = Installed::Built(installed.clone());
+    form(tools, Options::installing(installed)).await
+}
+
+/// Starts three daemons, and three databases that run an existing binary.
+pub async fn cluster_of(tools: Tools, installed: &Release) -> Cluster {
+    let installed = Installed::Existing(installed.clone());
+    form(tools, Options::installing(installed)).await
+}
+
+/// Like [`Cluster::form`], but panics on failure.
+pub async fn form(tools: Tools, options: Options<'_>) -> Cluster {
+    let formed = Cluster::form(tools, options).await;
     formed.unwrap_or_else(|error| panic!("the cluster was not formed: {error}"))
 }
 
 /// Starts an observer, which records the databases' processes and health. Returns once it has seen
 /// every database healthy.
 pub async fn observe(cluster: &Cluster) -> Observer {
-    let targets = cluster
-        .hosts
-        .iter()
-        .map(|host| host.observer_target())
-        .collect();
-    let observer = Observer::start(targets, cluster.tools.clock).unwrap();
+    let observer = cluster.start_observer().unwrap();
     wait_all_healthy(cluster, &observer).await;
     observer
 }
@@ -116,6 +124,30 @@ pub async fn wait_for_fact(
     }
 }
 
+/// Waits until the plan ends or pauses, and returns that status with its detail.
+pub async fn wait_for_plan_end(
+    journal: &mut Journal,
+    begin: usize,
+    timeout: Duration,
+    id: PlanId,
+) -> Result<(String, String), String> {
+    let record = wait_for_fact(journal, begin, timeout, |fact| plan_end(fact, id).is_some());
+    let late = |last| format!("I11: the plan did not end within {timeout:?}; last records: {last}");
+    Ok(plan_end(&record.await.map_err(late)?.fact, id).unwrap())
+}
+
+/// Returns the status and its detail, if the fact ends or pauses this plan.
+pub fn plan_end(fact: &Fact, id: PlanId) -> Option<(String, String)> {
+    let Fact::PlanStatus {
+        plan, to, detail, ..
+    } = fact
+    else {
+        return None;
+    };
+    let is_end = ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"].contains(&&**to);
+    (*plan == id && is_end).then(|| (to.clone(), detail.clone().unwrap_or_default()))
+}
+
 /// Replaces `lines` in each host's configuration file with the result of `replacement`, and
 /// restarts its daemon.
 pub async fn configure(cluster: &mut Cluster, lines: &str, replacement: impl Fn(&Host) -> String) {
@@ -129,8 +161,7 @@ pub async fn configure(cluster: &mut Cluster, lines: &str, replacement: impl Fn(
         std::fs::write(&temp_path, text.replace(&lines, &replacement)).unwrap();
         std::fs::rename(temp_path, host.config_path()).unwrap();
         host.stop().await.unwrap();
-        cluster.start_daemon(&name).unwrap();
-        cluster.wait_for_api(&name).await.unwrap();
+        cluster.start_and_wait(&name).await;
     }
     // A rolling update cannot start while a member is still being promoted to voter.
     wait_for(WAIT_TIMEOUT, "all members are voters", async || {
@@ -154,11 +185,7 @@ pub fn signal(pid: u32, signal: Signal) {
 /// Returns a CLI command, without arguments, that uses this host's control socket.
 pub fn command(cluster: &Cluster, host_name: &str) -> tokio::process::Command {
     let mut command = cluster.tools.command();
-    let socket = cluster
-        .host(host_name)
-        .unwrap()
-        .directory
-        .join("control.sock");
+    let socket = cluster.path(host_name, "control.sock");
     command.env("AEGIS_UPDATES_CONTROL_SOCKET", socket);
     command
 }
@@ -177,6 +204,22 @@ pub async fn run_cli_ok(cluster: &Cluster, host_name: &str, arguments: &[&str]) 
     assert!(output.status.success(), "{arguments:?}: {output:?}");
 }
 
+/// Runs a command that creates a plan, with [`FAST_ROLL_FLAGS`].
+pub async fn run_plan(cluster: &Cluster, host_name: &str, arguments: &[&str]) -> Output {
+    run_cli(cluster, host_name, &[arguments, &FAST_ROLL_FLAGS].concat()).await
+}
+
+/// Like [`run_plan`], and asserts that the command succeeds.
+pub async fn run_plan_ok(cluster: &Cluster, host_name: &str, arguments: &[&str]) {
+    run_cli_ok(cluster, host_name, &[arguments, &FAST_ROLL_FLAGS].concat()).await;
+}
+
+/// Publishes a release, and rolls it out with [`run_plan`].
+pub async fn roll(cluster: &Cluster, host_name: &str, recipe: &Recipe, flags: &[&str]) -> Output {
+    let (release, url) = cluster.publish(recipe, &recipe.version).await.unwrap();
+    run_plan(cluster, host_name, &release.roll_arguments(&url, flags)).await
+}
+
 /// Creates the scope `all` with all three nodes, for use with `scope_status`.
 pub async fn create_scope_all(cluster: &Cluster) {
     run_cli_ok(
@@ -189,7 +232,7 @@ pub async fn create_scope_all(cluster: &Cluster) {
 
 /// Returns the status of the named scope.
 pub async fn scope_status(cluster: &Cluster, name: &str) -> Scope {
-    let response = cluster.api.get("/scopes", WAIT_TIMEOUT).await.unwrap();
+    let response = cluster.get("/scopes").await;
     let Scopes { scopes, .. } = serde_json::from_value(response).unwrap();
     let mut scopes = scopes.into_iter();
     scopes.find(|scope| scope.name.as_str() == name).unwrap()

@@ -1,12 +1,15 @@
 //! The deployment that Aegis ships: three nodes on one host, from one binary, with `--node-name`
 //! and without `--node-id`. The nodes listen on all addresses, so that the tests can reach them.
 
+use std::fs;
+use std::path::Path;
+
 use tokio::task::block_in_place;
 
 use crate::host_setups::host::Host;
 use crate::real_aegis::traffic::Client;
 use crate::real_aegis::{NEW, OLD, prebuilt_server};
-use crate::rounds::data::releases::build_hook_library;
+use crate::rounds::data::releases::{build_hook_library, with_hook};
 
 /// Shell definitions for every script. The unit or PM2 process of node N is named `aegis-N`.
 const PRELUDE: &str = r#"
@@ -88,6 +91,37 @@ impl Layout {
         layout
     }
 
+    /// Like `boot`, with the functions of `tests/lab/{operator,advice}.sh`.
+    pub fn boot_with_operator(manager: Manager, in_memory: Option<u16>) -> Self {
+        let layout = Self::boot(manager, in_memory);
+        layout.run(&format!("echo OLD={OLD} NEW={NEW} >> /opt/layout.sh"));
+        layout.load("operator.sh");
+        layout.load("advice.sh");
+        layout
+    }
+
+    /// Makes the functions of a file in `tests/lab` available to later scripts.
+    pub fn load(&self, name: &str) {
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/lab");
+        self.host
+            .copy(&directory.join(name), &format!("/opt/{name}"));
+        self.run(&format!("echo . /opt/{name} >> /opt/layout.sh"));
+    }
+
+    /// Stores `NEW` as `/releases/NAME`, with shell code that runs at each of its starts.
+    pub fn add_release(&self, name: &str, hook: &str) {
+        let binary = fs::read(prebuilt_server(NEW).path).unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, with_hook(&binary, hook)).unwrap();
+        self.host.copy(file.path(), &format!("/releases/{name}"));
+    }
+
+    pub fn reboot(&self) {
+        self.run("shut_down");
+        self.host.cut_power();
+        self.host.power_on();
+    }
+
     /// Installs only the shell definitions.
     pub fn on(host: Host) -> Self {
         host.run(&format!("cat > /opt/layout.sh << 'END'{PRELUDE}END"));
@@ -102,9 +136,5 @@ impl Layout {
 
 /// Returns a client for each node, in the order of their ports.
 pub(in crate::real_aegis) fn clients() -> [Client; 3] {
-    [7001, 9090, 9091].map(|port| Client {
-        address: format!("10.91.0.1:{port}"),
-        token: None,
-        sessions: None,
-    })
+    [7001, 9090, 9091].map(|port| Client::new(format!("10.91.0.1:{port}")))
 }

@@ -53,8 +53,7 @@ async fn measure(count: usize) {
     expected.insert("0".to_owned(), json!("changed"));
     data::wait_until_idle(data::database_pid(host)).await;
 
-    let mut journal = Journal::new(aegis.cluster.api.clone());
-    journal.fetch_new().await.unwrap();
+    let mut journal = Journal::read(&aegis.cluster.api).await.unwrap();
     let before_kib = updater_kib(host);
     let (started, mut peak_kib) = (Instant::now(), before_kib);
     let mut rollback = pin!(aegis.roll_back(&[]));

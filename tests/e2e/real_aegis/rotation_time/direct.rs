@@ -5,7 +5,6 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::ports::Port;
 use aegis_updates_testbed::releases::Release;
@@ -35,9 +34,7 @@ async fn clients() {
 
 /// Uses the default settings, without the soak period.
 async fn run_plans(old: &Release, new: &Release) {
-    let cluster = Cluster::form_with_release(stage::tools(Timings::DEMO), old)
-        .await
-        .unwrap();
+    let cluster = stage::cluster_of(stage::tools(Timings::DEMO), old).await;
     // `stage::observe` polls `/ready`, so the daemons would take it for a load balancer.
     wait_until(WAIT_TIMEOUT, "the status is OK", async || {
         let status = run_cli(&cluster, "n1", &["status"]).await;

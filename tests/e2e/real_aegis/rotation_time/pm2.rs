@@ -40,8 +40,7 @@ impl Pm2 {
                 format!("[database]\nmanager = \"pm2\"\nunit = {name:?}\npm2_home = {home:?}\n");
             let config = fs::read_to_string(host.config_path()).unwrap();
             fs::write(host.config_path(), config.replace("[database]\n", &table)).unwrap();
-            cluster.start_daemon(&name).unwrap();
-            cluster.wait_for_api(&name).await.unwrap();
+            cluster.start_and_wait(&name).await;
         }
         pm2.run(&["save"]).await;
         wait_until(WAIT_TIMEOUT, "the new processes are accepted", async || {

@@ -20,9 +20,9 @@ use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
 use super::pm2::Pm2;
-use super::{Manager, POLL_INTERVAL, Samples, Size, client, data, time_update};
+use super::{Manager, POLL_INTERVAL, Samples, Size, data, time_update};
 use crate::balancers::haproxy::ShippedHaproxy;
-use crate::real_aegis::traffic::Traffic;
+use crate::real_aegis::traffic::{Client, Traffic};
 use crate::real_aegis::{NEW, OLD, seed};
 
 /// How long Aegis retries an outgoing replicated write.
@@ -126,9 +126,12 @@ pub(super) async fn run(
         .iter()
         .map(|port| format!("{} no-agent-check", port.address()));
     let balancer = ShippedHaproxy::start(directory.path(), "balancer", servers.collect()).await;
-    let nodes: Vec<_> = ports.iter().map(|port| client(port.address())).collect();
+    let nodes: Vec<_> = ports
+        .iter()
+        .map(|port| Client::new(port.address()))
+        .collect();
     let mut written = seed(&nodes, &size.models()[1..]).await;
-    let traffic = Traffic::start(client(balancer.port.address()), size.models(), 1000);
+    let traffic = Traffic::start(Client::new(balancer.port.address()), size.models(), 1000);
     // Let the nodes find each other, as they have when a roll starts.
     sleep(Duration::from_secs(3)).await;
     let updated = &nodes[..size.updated_nodes()];

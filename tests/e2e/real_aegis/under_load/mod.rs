@@ -7,7 +7,6 @@ pub mod prune;
 pub mod scenarios;
 
 use aegis_updates_core::base::duration::Millis;
-use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::timings::Timings;
 use aegis_updates_testbed::{report, stage};
@@ -38,9 +37,7 @@ pub const AGENT_CHECK_INTERVAL: Millis = Millis::seconds(5);
 async fn good_and_bad_releases_fail_no_request() {
     println!("{TIMINGS}");
     let [old, new] = [OLD, NEW].map(release);
-    let mut cluster = until_ctrl_c(Cluster::form_with_release(stage::tools(TIMINGS), &old))
-        .await
-        .unwrap();
+    let mut cluster = until_ctrl_c(stage::cluster_of(stage::tools(TIMINGS), &old)).await;
     let results = until_ctrl_c(scenarios::run_all(&mut cluster, &new)).await;
     if results.is_err() || keeps_files() {
         println!("files kept in {}", cluster.keep_directory().display());

@@ -6,7 +6,6 @@
 //! The variables are those of the data rounds, but `PACKAGE` selects the build.
 
 mod checker;
-pub mod machine;
 mod round;
 mod script;
 

@@ -1,8 +1,8 @@
 //! Runs a script and its control, and records what each step left behind.
 
 use super::checker::{self, History, Observation};
-use super::machine::Machine;
 use super::script::{Habit, Script, Step};
+use crate::real_aegis::one_host::layout::Layout;
 use crate::rounds::harness::batch::Outcome;
 use crate::rounds::harness::timeline::Timeline;
 
@@ -34,7 +34,7 @@ pub fn run(seed: u64) -> Outcome {
 
 fn play(script: &Script, steps: &[Step]) -> History {
     let timeline = Timeline::start();
-    let machine = Machine::boot(script.manager, script.in_memory);
+    let machine = Layout::boot_with_operator(script.manager, script.in_memory);
     // This release starts only in a rehearsal, which has no network interface.
     machine.add_release("crashes", "! grep -q eth0 /proc/net/dev");
     let changes = script.layout_changes();
@@ -62,7 +62,7 @@ fn play(script: &Script, steps: &[Step]) -> History {
 }
 
 /// A script on the host cannot outlive a reboot, so this function splits such steps.
-fn perform(machine: &Machine, step: Step) -> Observation {
+fn perform(machine: &Layout, step: Step) -> Observation {
     match step {
         Step::Habit(Habit::Reboot) => {
             machine.reboot();
@@ -77,7 +77,7 @@ fn perform(machine: &Machine, step: Step) -> Observation {
     }
 }
 
-fn observe_after(machine: &Machine, command: &str) -> Observation {
+fn observe_after(machine: &Layout, command: &str) -> Observation {
     machine.run(&format!("record step.code {command}"));
     serde_json::from_str(machine.run("observe").lines().last().unwrap()).unwrap()
 }

@@ -36,13 +36,7 @@ const STOPS_PER_SIGNAL: u32 = 5;
 /// and prints the losses. The node's process manager restarts it each time.
 pub async fn measure(cluster: &Cluster) -> Result<(), Error> {
     let name = cluster.names().remove(0);
-    let targets = cluster
-        .hosts
-        .iter()
-        .map(|host| host.observer_target())
-        .collect();
-    let observer = Observer::start(targets, cluster.tools.clock)
-        .map_err(Error::io("start", "the observer"))?;
+    let observer = cluster.start_observer()?;
     for (signal, signal_name) in [(Signal::TERM, "SIGTERM"), (Signal::KILL, "SIGKILL")] {
         let (mut written, mut lost, mut stops_with_loss) = (0, 0, 0);
         for _ in 0..STOPS_PER_SIGNAL {

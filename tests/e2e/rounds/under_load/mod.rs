@@ -53,9 +53,9 @@ async fn isolated_round() {
     };
     println!("{TIMINGS}");
     let [old, new] = [OLD, NEW].map(prebuilt_server);
-    let cluster = Cluster::form_with_release(stage::tools(TIMINGS), &old).await;
+    let cluster = stage::cluster_of(stage::tools(TIMINGS), &old).await;
     let mut round = Round {
-        cluster: cluster.unwrap(),
+        cluster,
         outcome: Outcome::default(),
     };
     if let Err(error) = round.run(job.seed, &old, &new).await {

@@ -6,6 +6,7 @@
 //! from which hosts fetch releases.
 
 use std::net::Ipv4Addr;
+use std::process::Output;
 use std::time::Duration;
 
 use aegis_updates_api::cluster;
@@ -17,7 +18,6 @@ use super::super::api::{self, Api};
 use super::super::error::Error;
 use super::super::ports::Port;
 use super::super::releases::{Recipe, Release};
-use super::super::support::origin::Origin;
 use super::super::wait::wait_until;
 use super::host::Host;
 use super::{Cluster, Tools, WorkDir};
@@ -31,126 +31,127 @@ const PREVIEW_PAUSE: Duration = Duration::from_millis(25);
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
-impl Cluster {
-    /// Starts three hosts with a reference node built from `installed`, and waits until all three
-    /// are voters and have reported their databases.
-    pub async fn form(tools: Tools, installed: &Recipe) -> Result<Self, Error> {
-        Self::form_customized(tools, installed, |_| Ok(())).await
-    }
+/// What a test can vary about its cluster, besides the [`Tools`].
+pub struct Options<'a> {
+    pub names: &'a [&'a str],
+    /// The database binary. The default is a healthy reference node 1.0.0.
+    pub installed: Installed,
+    /// The download server's address, or `None` for no server. Change it if the hosts move off loopback.
+    pub origin: Option<Ipv4Addr>,
+    /// Called for each host before its configuration is written.
+    pub customize: Option<&'a mut (dyn FnMut(&mut Host) + Send)>,
+}
 
-    /// Like `form`, but calls `customize` on each host before writing its configuration.
-    pub async fn form_customized(
-        tools: Tools,
-        installed: &Recipe,
-        customize: impl FnMut(&mut Host) -> Result<(), Error>,
-    ) -> Result<Self, Error> {
-        Self::form_with_origin(Ipv4Addr::LOCALHOST, tools, installed, customize).await
-    }
-
-    /// Like `form_customized`, but the download server listens on `origin`. Use this if `customize`
-    /// moves the hosts off loopback.
-    pub async fn form_with_origin(
-        origin: Ipv4Addr,
-        tools: Tools,
-        installed: &Recipe,
-        customize: impl FnMut(&mut Host) -> Result<(), Error>,
-    ) -> Result<Self, Error> {
-        let work_dir = WorkDir::new()?;
-        let binary = work_dir.path.join("installed");
-        let release = installed.build(&tools.reference_node, &binary).await?;
-        Self::form_in(work_dir, origin, tools, &release, customize).await
-    }
-
-    /// Like `form`, but installs an existing database binary.
-    pub async fn form_with_release(tools: Tools, installed: &Release) -> Result<Self, Error> {
-        Self::form_with_release_customized(tools, installed, |_| Ok(())).await
-    }
-
-    /// Like `form_with_release`, but calls `customize` on each host before writing its
-    /// configuration.
-    pub async fn form_with_release_customized(
-        tools: Tools,
-        installed: &Release,
-        customize: impl FnMut(&mut Host) -> Result<(), Error>,
-    ) -> Result<Self, Error> {
-        Self::form_in(
-            WorkDir::new()?,
-            Ipv4Addr::LOCALHOST,
-            tools,
+impl<'a> Options<'a> {
+    pub fn installing(installed: Installed) -> Self {
+        Self {
             installed,
-            customize,
-        )
-        .await
+            ..Self::default()
+        }
     }
 
-    /// Configures the hosts, installs the database binary on each and forms the cluster.
-    async fn form_in(
-        work_dir: WorkDir,
-        origin: Ipv4Addr,
-        tools: Tools,
-        installed: &Release,
-        customize: impl FnMut(&mut Host) -> Result<(), Error>,
-    ) -> Result<Self, Error> {
-        print_detail(&format!("working directory: {}", work_dir.path.display()));
-        let mut hosts: Vec<Host> = NAMES
-            .iter()
-            .map(|name| Host::new(&work_dir.path, name))
-            .collect::<Result<_, _>>()?;
-        hosts.iter_mut().try_for_each(customize)?;
-        let mut origin_port =
-            Port::lease().map_err(Error::io("find a port for", "the download server"))?;
-        origin_port.ip = origin;
-        let origin = Origin::for_directory(origin_port.socket(), &work_dir.path.join("origin"))
-            .await
-            .map_err(Error::io("serve downloads on", origin_port.socket()))?;
-        for host in &hosts {
-            let others = hosts.iter().filter(|other| other.name != host.name);
-            let peers: Vec<String> = others.map(|other| other.ports.database.address()).collect();
-            host.configure(&tools.timings, &peers, &origin.url(""))?;
-            installed.copy(&host.install_path()).await?;
+    pub fn customize(mut self, customize: &'a mut (dyn FnMut(&mut Host) + Send)) -> Self {
+        self.customize = Some(customize);
+        self
+    }
+}
+
+pub enum Installed {
+    Built(Recipe),
+    Existing(Release),
+}
+
+impl Default for Options<'_> {
+    fn default() -> Self {
+        Self {
+            names: &NAMES,
+            installed: Installed::Built(Recipe::healthy("1.0.0")),
+            origin: Some(Ipv4Addr::LOCALHOST),
+            customize: None,
         }
-        let members = hosts.iter().map(|host| host.ports.api.address()).collect();
-        let mut cluster = Self {
-            tools,
-            hosts,
-            origin: Some(origin),
-            api: Api {
-                members,
-                token: String::new(),
-            },
-            installed: installed.clone(),
-            origin_port,
-            work_dir,
-        };
+    }
+}
+
+impl Cluster {
+    /// Starts the hosts, and waits until all are voters and have reported their databases.
+    pub async fn form(tools: Tools, options: Options<'_>) -> Result<Self, Error> {
+        let mut cluster = Self::prepare(tools, options).await?;
         cluster.bootstrap().await?;
         cluster.wait_for_reports().await?;
         Ok(cluster)
     }
 
+    /// Configures the hosts and installs the database binary on each. Starts no daemon.
+    pub async fn prepare(tools: Tools, options: Options<'_>) -> Result<Self, Error> {
+        let work_dir = WorkDir::new()?;
+        let binary = work_dir.path.join("installed");
+        let installed = match options.installed {
+            Installed::Built(recipe) => recipe.build(&tools.reference_node, &binary).await?,
+            Installed::Existing(release) => release,
+        };
+        print_detail(&format!("working directory: {}", work_dir.path.display()));
+        let mut hosts: Vec<Host> = options
+            .names
+            .iter()
+            .map(|name| Host::new(&work_dir.path, name))
+            .collect::<Result<_, _>>()?;
+        if let Some(customize) = options.customize {
+            hosts.iter_mut().for_each(customize);
+        }
+        let mut origin_port =
+            Port::lease().map_err(Error::io("find a port for", "the download server"))?;
+        origin_port.ip = options.origin.unwrap_or(origin_port.ip);
+        let members = hosts.iter().map(|host| host.ports.api.address()).collect();
+        let mut cluster = Self {
+            tools,
+            hosts,
+            origin: None,
+            api: Api {
+                members,
+                token: String::new(),
+            },
+            installed,
+            origin_port,
+            work_dir,
+        };
+        if options.origin.is_some() {
+            cluster.restart_origin().await?;
+        }
+        let origin = cluster.origin.as_ref();
+        let url = origin.map_or("http://127.0.0.1:1/".to_owned(), |it| it.url(""));
+        for host in &cluster.hosts {
+            let others = cluster.hosts.iter().filter(|other| other.name != host.name);
+            let peers: Vec<String> = others.map(|other| other.ports.database.address()).collect();
+            host.configure(&cluster.tools.timings, &peers, &url)?;
+            cluster.installed.copy(&host.install_path()).await?;
+        }
+        Ok(cluster)
+    }
+
     /// Initializes the first host, joins the others one by one and waits until all are voters.
     async fn bootstrap(&mut self) -> Result<(), Error> {
-        let [first, others @ ..] = NAMES;
+        let names = self.names();
+        let (first, others) = (&names[0], &names[1..]);
         self.api.token = self.init(first).await?;
         self.start_daemon(first)?;
         self.wait_for_api(first).await?;
         for name in others {
             let token = self.join_token(name).await?;
-            self.join(name, &token).await?;
+            let joined = self.host(name)?.join(self.tools.command(), &token).await?;
+            parse_output("join", &joined)?;
             self.start_daemon(name)?;
             self.wait_for_api(name).await?;
         }
-        wait_until(
-            STARTUP_TIMEOUT,
-            "all three members are voters",
-            async || self.voters().await == NAMES.len(),
-        )
+        wait_until(STARTUP_TIMEOUT, "all members are voters", async || {
+            self.voters().await == names.len()
+        })
         .await
     }
 
     /// Waits until the replicated state has each database's version, which plans need. A database
     /// responds, and `/nodes` shows its health sample, before its host's report is committed.
     async fn wait_for_reports(&self) -> Result<(), Error> {
-        for name in NAMES {
+        for name in &self.names() {
             let description = format!("{name} has reported its database's version");
             wait_until(STARTUP_TIMEOUT, &description, async || {
                 sleep(PREVIEW_PAUSE).await;
@@ -176,17 +177,8 @@ impl Cluster {
 
     /// Runs `cluster init` on a host and returns the first administrator's token.
     async fn init(&self, name: &str) -> Result<String, Error> {
-        let host = self.host(name)?;
-        let config = host.config_path();
-        let arguments = [
-            "cluster",
-            "init",
-            "--config",
-            &config.to_string_lossy(),
-            "-o",
-            "json",
-        ];
-        let response = self.run_cli(host, &arguments).await?;
+        let output = self.host(name)?.init(self.tools.command()).await?;
+        let response = parse_output("init", &output)?;
         let token = response.get("token").and_then(Value::as_str);
         token.map(str::to_owned).ok_or_else(|| {
             Error(format!(
@@ -205,41 +197,6 @@ impl Cluster {
         let created: TokenMade = api::parse(response)?;
         let missing_secret = || Error(format!("POST {path} returned no secret"));
         created.secret.ok_or_else(missing_secret)
-    }
-
-    /// Runs `cluster join` on a host. The token is passed in a file, because secrets never go on a
-    /// command line.
-    async fn join(&self, name: &str, token: &str) -> Result<(), Error> {
-        let host = self.host(name)?;
-        let file = host.directory.join("join-token");
-        std::fs::write(&file, token).map_err(Error::io("write", file.display()))?;
-        let (config, file) = (host.config_path(), file.to_string_lossy());
-        let config = config.to_string_lossy();
-        let arguments = [
-            "cluster",
-            "join",
-            "--config",
-            &config,
-            "--join-token-file",
-            &file,
-            "-o",
-            "json",
-        ];
-        self.run_cli(host, &arguments).await.map(drop)
-    }
-
-    /// Runs the CLI on a host and parses its output as JSON. Fails if the command fails.
-    async fn run_cli(&self, host: &Host, arguments: &[&str]) -> Result<Value, Error> {
-        let output = host.run(self.tools.command(), arguments).await?;
-        if !output.status.success() {
-            return Err(Error(format!(
-                "`aegis-updates {}` failed with {}: {}",
-                arguments.join(" "),
-                output.status,
-                String::from_utf8_lossy(&output.stderr).trim_end()
-            )));
-        }
-        Ok(serde_json::from_slice(&output.stdout).unwrap_or_default())
     }
 
     /// Waits until a host's API responds. Fails if any daemon exits in the meantime.
@@ -275,4 +232,16 @@ impl Cluster {
             .map(|leader| leader.to_string())
             .ok_or_else(|| Error("the cluster has no leader".to_owned()))
     }
+}
+
+/// Parses the JSON output of `cluster VERB`. Fails if the command failed.
+fn parse_output(verb: &str, output: &Output) -> Result<Value, Error> {
+    if !output.status.success() {
+        return Err(Error(format!(
+            "`aegis-updates cluster {verb}` failed with {}: {}",
+            output.status,
+            String::from_utf8_lossy(&output.stderr).trim_end()
+        )));
+    }
+    Ok(serde_json::from_slice(&output.stdout).unwrap_or_default())
 }

@@ -300,6 +300,33 @@ impl Host {
             .map_err(Error::io("run the CLI for", &self.name))
     }
 
+    /// Runs `cluster init`, with JSON output.
+    pub async fn init(&self, command: Command) -> Result<Output, Error> {
+        self.run_with_config(command, &["cluster", "init"]).await
+    }
+
+    /// Runs `cluster join`, with JSON output. The token is passed in a file, because secrets never
+    /// go on a command line.
+    pub async fn join(&self, command: Command, token: &str) -> Result<Output, Error> {
+        let file = self.directory.join("join-token");
+        fs::write(&file, token).map_err(Error::io("write", file.display()))?;
+        let file = file.to_string_lossy();
+        let join = ["cluster", "join", "--join-token-file", &file];
+        self.run_with_config(command, &join).await
+    }
+
+    async fn run_with_config(&self, command: Command, words: &[&str]) -> Result<Output, Error> {
+        let config = self.config_path();
+        let flags = ["--config", &config.to_string_lossy(), "-o", "json"];
+        self.run(command, &[words, &flags].concat()).await
+    }
+
+    /// Replaces text in the configuration file. The daemon is not restarted.
+    pub fn edit_config(&self, from: &str, to: &str) {
+        let text = fs::read_to_string(self.config_path()).unwrap();
+        fs::write(self.config_path(), text.replace(from, to)).unwrap();
+    }
+
     /// Prefixes `command` with the host's wrapper, if it has one.
     fn wrap(&self, command: Command) -> Command {
         let Some((first, rest)) = self.wrapper.split_first() else {

@@ -2,13 +2,16 @@
 //! is usually the reference node, a small stand-in with injectable faults.
 //!
 //! `bootstrap` forms the cluster, and `host` configures and runs each daemon. Dropping the cluster,
-//! even during a panic, makes `cleanup` kill all of its processes.
+//! even during a panic, makes `cleanup` kill all of its processes. `operations` has the steps that
+//! tests share.
 
 pub mod host;
 
 pub mod bootstrap;
 
 pub mod cleanup;
+
+mod operations;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,9 +20,12 @@ use host::Host;
 use tempfile::TempDir;
 use tokio::process::Command;
 
+pub use self::bootstrap::{Installed, Options};
 use super::api::Api;
+use super::balancer::Balancer;
 use super::clock::Clock;
 use super::error::Error;
+use super::observer::Observer;
 use super::ports::Port;
 use super::releases::{Recipe, Release, short_digest};
 use super::support::origin::Origin;
@@ -117,6 +123,19 @@ impl Cluster {
         self.hosts.iter().map(address).collect()
     }
 
+    /// Starts recording the databases' processes and health.
+    pub fn start_observer(&self) -> Result<Observer, Error> {
+        let targets = self.hosts.iter().map(Host::observer_target).collect();
+        Observer::start(targets, self.tools.clock).map_err(Error::io("start", "the observer"))
+    }
+
+    /// Starts the built-in balancer in front of the databases, on any free port.
+    pub async fn start_balancer(&self) -> Result<Balancer, Error> {
+        let backends = self.hosts.iter().map(Host::backend).collect();
+        let started = Balancer::start(([127, 0, 0, 1], 0).into(), backends, self.tools.clock);
+        started.await.map_err(Error::io("start", "the balancer"))
+    }
+
     /// Starts or restarts a host's daemon.
     pub fn start_daemon(&mut self, name: &str) -> Result<(), Error> {
         let command = self.tools.command();
@@ -154,7 +173,7 @@ impl Cluster {
         }
     }
 
-    /// Starts the download server again after `stop_origin`.
+    /// Starts the download server, which must not be running.
     pub async fn restart_origin(&mut self) -> Result<(), Error> {
         let address = self.origin_port.socket();
         let origin = Origin::for_directory(address, &self.directory().join("origin")).await;

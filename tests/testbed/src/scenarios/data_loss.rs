@@ -8,7 +8,7 @@ use aegis_updates_core::plans::strategy::OnNodeFailure;
 use aegis_updates_host::helper::probe_sandbox;
 use serde_json::Value;
 
-use super::{FinishedScenario, expected_rollback, file_name, plan_body};
+use super::{FinishedScenario, expected_rollback, file_name, finish, plan_body};
 use crate::cluster::Cluster;
 use crate::console::print_line;
 use crate::error::Error;
@@ -44,7 +44,6 @@ pub async fn refuse_data_loss(cluster: &mut Cluster) -> Result<Option<FinishedSc
     let action = PlanAction::Roll(plan_body(cluster, &release, &url, OnNodeFailure::default()));
     let spec = ScenarioSpec::new("f", title, action);
     let mut run = ScenarioRun::journal_start(cluster, spec).await?;
-    let plan = run.plan;
     let status = run.wait_for_plan(cluster).await?;
     let verdict = check_data(
         &failure_details(&run),
@@ -60,12 +59,7 @@ pub async fn refuse_data_loss(cluster: &mut Cluster) -> Result<Option<FinishedSc
         writes_min: 80,
         ..expected_rollback(cluster, &release, &[])
     };
-    let result = run.finish(cluster, status, expected).await?;
-    Ok(Some(FinishedScenario {
-        result,
-        plan,
-        before,
-    }))
+    Ok(Some(finish(run, cluster, status, expected, before).await?))
 }
 
 /// Gives every database the same documents. The reference node has no route that writes them.

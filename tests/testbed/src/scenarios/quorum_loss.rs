@@ -10,7 +10,8 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    FinishedScenario, STEP_TIMEOUT, expected_rollback, file_name, plan_body, wait_for_restarts,
+    FinishedScenario, STEP_TIMEOUT, expected_rollback, file_name, finish, plan_body,
+    wait_for_restarts,
 };
 use crate::cluster::Cluster;
 use crate::console::show_progress;
@@ -61,12 +62,7 @@ pub async fn lose_quorum(cluster: &mut Cluster) -> Result<FinishedScenario, Erro
         ),
     });
     let expected = expected_rollback(cluster, &release, &[first, second]);
-    let result = run.finish(cluster, status, expected).await?;
-    Ok(FinishedScenario {
-        result,
-        plan,
-        before,
-    })
+    finish(run, cluster, status, expected, before).await
 }
 
 /// Kills every daemon except that of `survivor`, restarts them, and returns how long they were down.

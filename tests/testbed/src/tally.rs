@@ -1,4 +1,4 @@
-//! Counts the runs, faults, outcomes and invariant violations of a crash test that injects many
+//! Counts the runs, faults, outcomes and invariant violations of a test that injects many
 //! faults in turn, and prints them as one summary line. `cargo xtask suites` finds that line by its
 //! `net` prefix.
 
@@ -10,12 +10,12 @@ use tokio::time::Instant;
 pub struct Tally {
     suite: &'static str,
     started_at: Instant,
-    runs: usize,
+    pub runs: usize,
     /// The number of runs with each fault.
-    faults: BTreeMap<String, usize>,
+    pub faults: BTreeMap<String, usize>,
     /// The number of runs with each outcome.
-    outcomes: BTreeMap<String, usize>,
-    violations: Vec<String>,
+    pub outcomes: BTreeMap<String, usize>,
+    pub violations: Vec<String>,
 }
 
 impl Tally {
@@ -30,12 +30,21 @@ impl Tally {
         }
     }
 
-    /// Records one run with `fault`. The outcome is how the run ended, or the violation.
-    pub fn record(&mut self, fault: &str, outcome: Result<String, String>) {
+    pub fn count_run(&mut self, fault: &str) {
         self.runs += 1;
         *self.faults.entry(fault.to_owned()).or_default() += 1;
+    }
+
+    /// Counts an outcome, or anything else that a run has reached.
+    pub fn cover(&mut self, outcome: impl Into<String>) {
+        *self.outcomes.entry(outcome.into()).or_default() += 1;
+    }
+
+    /// Records one run with `fault`. The outcome is how the run ended, or the violation.
+    pub fn record(&mut self, fault: &str, outcome: Result<String, String>) {
+        self.count_run(fault);
         match outcome {
-            Ok(label) => *self.outcomes.entry(label).or_default() += 1,
+            Ok(label) => self.cover(label),
             Err(why) => {
                 println!("VIOLATION {fault}: {why}");
                 self.violations.push(format!("{fault}: {why}"));
