@@ -1,5 +1,5 @@
 #!/bin/bash
-# What an operator and the clients do on a host with Aegis's own layout. `rounds/habits/machine.rs` sources this file on
+# What an operator and the clients do on a host with Aegis's own layout. `Layout::boot_with_operator` sources this file on
 # that host, after the definitions in `host_setups/host.rs` and `real_aegis/one_host/layout.rs`.
 : "${SHARED:?}" "${PORTS:?}" "${OLD:?}" "${NEW:?}" "${AEGIS_HOME:?}"
 ECOSYSTEM=/opt/Aegis-DB/ecosystem.config.js

@@ -1,4 +1,14 @@
 //! Runs `tests/lab/settings.sh`, which edits the settings of the real Aegis (R16).
+//!
+//! A part continues after a failed check, and ends by searching the output and the logs for the
+//! edited values.
+//!
+//! | Part | Checks |
+//! |---|---|
+//! | `release` | A release that needs a new variable, its preview and rollback, a removed variable, `pm2 resurrect`, and a node that PM2 has saved as stopped |
+//! | `failures` | A mistyped flag, a changed port or data directory, and a variable that fails only on the live node |
+//! | `edits` | An added `--data-dir`, and a broken or hanging ecosystem file |
+//! | `by_hand` | The printed manual steps, and the manual's steps to move a node |
 
 use std::process::Command;
 

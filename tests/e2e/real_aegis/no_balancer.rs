@@ -1,5 +1,8 @@
 //! Tests what clients and peers see when the package updates nodes that have no load balancer. The
 //! scripts are `tests/lab/no_balancer.sh` and `tests/lab/second_addresses.sh`.
+//!
+//! No client retries, and no acknowledged write may be lost. In the roll and the rollback, only a
+//! pool without pauses may have failed requests.
 
 use std::fs;
 use std::path::Path;

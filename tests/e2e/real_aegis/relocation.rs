@@ -1,6 +1,10 @@
 //! Cuts the power at each step of the move to private binaries and of the shared file's replacement.
 //! No node may come back on a binary older than the one that its clients wrote to, and the shared
 //! file must be whole. The scripts are in `tests/lab/relocation.sh`.
+//!
+//! The host runs the test build, which has fail points, on an XFS disk that loses unsynced writes.
+//! The test syncs Aegis's data before the cut. That also commits earlier renames, so it can detect
+//! a missing sync of a file, but not of a directory.
 
 use super::one_host::layout::{Layout, Manager};
 

@@ -8,6 +8,12 @@
 //!
 //! `ROUNDS=n FROM=number` runs `n` rounds from that number. By default, two dissimilar rounds run.
 //! Other rounds may need root, HAProxy, strace or libfaketime.
+//!
+//! - Every fourth round adds two required approvals, state snapshots under writes and a cache
+//!   invalidation. It then searches logs, stores, metrics, the journal and errors for tokens and
+//!   private keys.
+//! - Every fifth round runs behind HAProxy.
+//! - Some releases are irreversible, and their rollback must be rejected.
 
 mod approvals;
 mod background;

@@ -10,6 +10,12 @@
 //! `ROUNDS=n FROM=seed` or `ONLY=seed,seed` select a batch, `JOBS` the rounds that run at once, and
 //! `UPDATER` the binary. `VERBOSE=1` also prints the commands of the rounds that pass, and
 //! `DESCRIBE=1` prints each seed's choices instead of running it.
+//!
+//! The rounds write shield settings, streams, transit keys, keys with a TTL and ageing points, but
+//! do not read them back. A release's later crash is a `SIGTERM` while that node's clients are
+//! paused, so it does not test their writes in flight. The rounds poll `/ready`, so their hosts
+//! skip no waits. Transactions only insert, because after a restart, an update in a transaction
+//! misses rows that earlier transactions inserted.
 
 mod audit;
 mod checker;

@@ -1,4 +1,14 @@
 //! The choices that a seed makes for one round.
+//!
+//! | A seed chooses | From |
+//! |---|---|
+//! | Cluster | One or three nodes. No login, or a login that the daemons do or do not have. Every third seed has three replicating nodes |
+//! | Hosts | A shared loopback, or their own addresses behind a default-deny firewall. ext4 or XFS. With one node, less free space than data |
+//! | Data | A second database, ageing points, a key with a TTL, a transit key, unsaved records, and files from an old crash or owned by root. With one node, a table above 100,000 rows and 200 secrets |
+//! | Clients | Concurrent, and following or ignoring the readiness probe. Each uses new connections from its own or a peer's address, a pooled connection, or nginx with one upstream. They retry only after a 401. Slow uploads, long statements, and `/admin/compress` on 0.3.0 |
+//! | Release | Good, crashes at its start or later, damages or drops a model, alters values, or reports the wrong version |
+//! | Faults | None for even seeds. Otherwise one or two: a stalled database, partitioned daemons, a full disk, a changed login, or a killed daemon, helper or listener. Some outlast the listener's lease or the verify deadline |
+//! | Operator | Runs commands such as `rollback` and `node retry` at random, then follows the printed advice, preferring advice that accepts no loss |
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,4 +1,11 @@
 //! The choices that a seed makes for one round.
+//!
+//! | A seed chooses | From |
+//! |---|---|
+//! | Host | PM2 (even seeds) or systemd. A node without `--data-dir`, `env_production`, relative paths, `OnFailure=` and a `chown -R` before each start |
+//! | Plans | A preview, an edit that is applied as advised, a roll of all or some nodes, a rollback, a release that crashes, and `node leave` |
+//! | Between plans | Start from the unit or the ecosystem file, restart, edit a setting, archive or `chown` the data, upgrade by hand, reboot, or add a node |
+//! | During a plan | Kill a daemon, archive or `chown` the data, or restart an updated node. In a soak: start from the file, restart, or reboot |
 
 use std::fmt;
 

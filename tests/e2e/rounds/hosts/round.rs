@@ -1,4 +1,9 @@
 //! Sets up a script's host, and records what the control and each later step left behind.
+//!
+//! The control is a restart by hand before the adoption. The round then writes keys, documents and
+//! secrets, and runs a roll, sometimes a rollback or a restart, and another restart by hand. During
+//! each plan, a local or remote client writes keys and asks `/health`. It allows a minute and never
+//! retries.
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,14 @@
 //! The choices that a seed makes for one host. `tests/lab/generated_host.sh` matches on the names
 //! of these variants.
+//!
+//! | A seed chooses | From |
+//! |---|---|
+//! | Nodes | One, or two that are peers. systemd for even seeds, and PM2 or the built-in supervisor for odd ones |
+//! | Commands | `ExecStop=`, `ExecStartPre=`, `ExecStartPost=`, a dependent unit's start and stop, and the `after_drain`, `after_start` and `after_undrain` hooks. Each connects to the port, requires it to be closed, asks `/health`, writes a key or reads the binary |
+//! | Firewall | None, an allow list with 127.0.0.1 or 127.0.0.0/8, a redirect to the port, or masquerading on loopback |
+//! | Login | None, an existing administrator, or a first one that the roll adds |
+//! | Start | Links or relative paths, a delay of up to 12 seconds, and PM2's `wait_ready` |
+//! | Faults | A release that crashes only at its live start. A daemon that is killed when its node has stopped |
 
 use std::fmt;
 

@@ -1,4 +1,10 @@
 //! Finds the harm in a round, from the process table, etcd's API and the CLI's output.
+//!
+//! A round fails if two members are stopped at once, an acknowledged key lacks its value, a bad
+//! release passes, or the advice does not lead to `OK` on one version. With the current profile and
+//! a good release, a round also fails if a member stops after a fourth voter has been down for 8
+//! seconds, unless the round has a partition. A quarantined good release fails a round too, except
+//! after an alarm under the released profile.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

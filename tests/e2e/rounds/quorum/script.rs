@@ -1,4 +1,12 @@
 //! The choices that a seed makes for one round.
+//!
+//! | A seed chooses | From |
+//! |---|---|
+//! | Profile | `deploy/etcd/config.toml`, or the previously released one, whose health probe fails under an alarm |
+//! | Release | 3.4.15 or 3.3.15 to 3.4.16. It is good, or reports the wrong version |
+//! | One or two faults | A `NOSPACE` alarm, a partitioned host, slow starts, a voter that has no daemon and is down, or a killed daemon |
+//! | Credentials | Half of the seeds renew the members' certificates under a new CA, or change the probes' password. The daemons' files follow 0 or 10 s later. Rounds with a password always use `etcdctl.toml` |
+//! | Operator | Runs `rollback`, `node retry`, `restart` or `plan cancel` at random, then follows the printed advice |
 
 use std::time::Duration;
 

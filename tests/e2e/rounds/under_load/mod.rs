@@ -4,6 +4,7 @@
 //! in every second trip. It then reads back a sample of all acknowledged writes again, and measures
 //! how many writes the database loses if it is stopped without a drain.
 //!
+//! `TRIPS` defaults to 4, so five rounds kill the leader at every update step.
 //! The other variables are those of the data rounds. `KEEP=1` keeps the files of a passed round.
 
 mod baseline_loss;

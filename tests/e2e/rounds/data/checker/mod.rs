@@ -1,4 +1,20 @@
 //! Finds the harm in a round's history. It uses only what clients and the operator could see.
+//!
+//! - Consent counts only for the nodes that its plan restarted. A rollback's consent never covers
+//!   records from before the roll.
+//! - In a round without faults, a failed request is a harm (R17), unless the release had crashed on
+//!   that node. The exceptions are a restart that has lasted 7 s, a forgotten login, and one
+//!   request per restart that races the closing of its pooled connection.
+//! - A report excuses only a loss that a fault or a crash on that node can have caused.
+//! - A fault excuses a failed plan only if it was in effect during the command, and can cause the
+//!   reported failure.
+//! - Replicated rows are compared by value. A killed daemon or listener excuses a difference only
+//!   on its node, and until 10 s after the fault. A stall excuses one on any node while it lasts.
+//!   Both need a report. No report is required for a stall under 15 s, a stall or crash outside a
+//!   plan, or a new login, which ends replication.
+//! - Only a stalled database excuses the quarantine of a good release.
+//! - If a plan is refused because it would lose data, the round starts the target binary on a copy
+//!   of the node's files. Each model that the refusal names must then lack records.
 
 pub mod clients;
 mod consent;

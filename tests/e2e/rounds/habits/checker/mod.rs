@@ -1,4 +1,8 @@
 //! Decides from a round's observations whether the operator was harmed.
+//!
+//! After each step, a client reads its records back from every node, and writes more. An upgrade by
+//! hand without effect after a plan is excused if `status` names the shared file. So is a rollback
+//! after the operator restarted a plan's node.
 
 mod tests;
 

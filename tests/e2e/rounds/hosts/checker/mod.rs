@@ -1,4 +1,13 @@
 //! Decides whether a step did harm that a restart by hand on the same host did not.
+//!
+//! A request may get 401 after a restart, and may fail if the daemon was killed. The summary counts
+//! each step by its ending, as in `RollCompleted`. Only these other endings are accepted:
+//!
+//! | Ending | Condition |
+//! |---|---|
+//! | `RefusedForAllowList`, `RefusedForMasquerade` | The firewall filters or translates the daemon's source address, the output names that address, and no node was stopped |
+//! | `RolledBackForPortCheck` | A node with a peer requires a closed port, and the output reports a start without the firewall rules of aegis-updates. Requests may fail |
+//! | `RolledBackForCrash` | The release crashes |
 
 mod tests;
 
