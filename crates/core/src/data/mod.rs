@@ -3,7 +3,7 @@
 //!
 //! Each layer imports only the ones before it, which `tests/docs/layers.rs` checks:
 //!
-//! 1. `values`: readings, copies, trials, and what an operator is told.
+//! 1. `values`: readings, copies, trials, and the reasons and findings for an operator.
 //! 2. `records`: the durable state, and its transitions.
 //! 3. `evidence`: what counts and trials show about the data.
 //! 4. `decision`: pure functions that choose between a start, a restore and a refusal, and that judge

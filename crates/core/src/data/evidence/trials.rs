@@ -55,7 +55,7 @@ pub fn target_trial(facts: &Facts) -> Result<TargetTrial<'_>, Stop> {
         let pair = writer_then_target(facts)?;
         let earlier = facts.earlier.clone().unwrap_or_default();
         // A model in memory may end with its process, so its absence is no damage to the files.
-        // `decision::survivors` finds those that the target does keep.
+        // `proposal::survivors` finds those that the target does keep.
         let is_in_memory = |loss: &Loss| facts.layout.in_memory.contains(&loss.model);
         let is_intact = |writer: &Reading| earlier.damaged_by(writer).iter().all(is_in_memory);
         if pair.writer.is_some_and(is_intact) {

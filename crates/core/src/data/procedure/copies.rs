@@ -40,6 +40,7 @@ pub async fn retire_whole_copies(host: &mut impl DataHost, good: Digest) -> Resu
 }
 
 impl<H: DataHost> Step<'_, H> {
+    /// Fails unless this many copies fit, if necessary in place of the spare ones.
     /// `source` is the copy that the task restores. It stays, although no restart refers to it yet.
     pub(super) async fn check_room(
         &mut self,

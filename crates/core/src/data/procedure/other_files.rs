@@ -42,11 +42,7 @@ impl<H: DataHost> Step<'_, H> {
         start: Start,
     ) -> Result<Start, Hold> {
         let goes_back = task.is_rollback || task.policy.restore_copy.is_some();
-        if !goes_back
-            || !self.records.is_checked()
-            || start.restores_backup
-            || self.host.layout().storage != Storage::Directory
-        {
+        if !goes_back || self.host.layout().storage != Storage::Directory {
             return Ok(start);
         }
         let facts = self.observe(task, process, Sampling::Once).await?;

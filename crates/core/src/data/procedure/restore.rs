@@ -3,8 +3,8 @@
 //! 1. Check that every source exists. Nothing has changed yet.
 //! 2. Copy the live files. A repeat uses the same copy.
 //! 3. Record the start. No binary runs until its restores have completed.
-//! 4. Replace the files. After a crash, the next step repeats this.
-//! 5. Delete a restored `--back-up-data` copy. The next step repeats this too.
+//! 4. Replace the files. After a crash, `finish_restores` repeats this.
+//! 5. Delete a restored `--back-up-data` copy. It repeats this too.
 
 use super::copies::whole_copy_of;
 use super::host::{DataHost, Process};

@@ -16,13 +16,15 @@ use crate::data::values::{DataTask, Fence, Hold, Start, Unknown, is_same_hold, i
 /// What becomes of the decision from before the stop.
 #[derive(Debug)]
 enum Next {
-    /// There is none for this binary, and the data is not checked.
+    /// This binary has no decision, and the data is not checked.
     StartUnprotected,
-    /// There is none, and this binary ran last. It starts as after a crash.
+    /// This binary has no decision, and ran last. It starts as after a crash.
     StartAgain,
+    /// The decision is carried out as it is.
     Keep(Pending),
     /// `check_after_stop` can add restores of the files that no model explains, or refuse the start.
     Check(Pending),
+    /// The decision is missing or outdated.
     Decide,
 }
 

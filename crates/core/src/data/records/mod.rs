@@ -1,5 +1,5 @@
-//! The state that the data checks keep across daemon restarts. Only the methods of `Records` change it,
-//! and a change is durable once the caller has stored the records.
+//! The state that the data checks keep across daemon restarts. Apart from the `Carry`, only the methods
+//! of `Records` change it. A change is durable once the caller has stored the records.
 //!
 //! After a crash at any point, `delays_start_of` keeps a binary off half-restored files, and `needs`
 //! keeps the copies from being deleted.
@@ -164,7 +164,7 @@ impl Records {
         status
     }
 
-    /// The carry has its own transitions, because an export at shutdown makes them without the daemon.
+    /// Gives access to the carry, which an export at shutdown also changes without any `Records`.
     pub const fn carry_mut(&mut self) -> &mut Carry {
         &mut self.carry
     }

@@ -19,7 +19,7 @@ pub enum Restart {
     /// The files are as the verified binary left them. Ends with a start, or when `verify` finds
     /// that the restart was withdrawn.
     Planned(Attempts),
-    /// A binary was allowed to start. Ends when `verify` passes.
+    /// A binary was allowed to start. Ends when `verify` passes, or when nothing can be verified.
     Started(Attempts, Box<Started>),
 }
 
@@ -45,7 +45,7 @@ pub struct Attempts {
     pub(super) unchecked_since_unix_ms: Option<u64>,
 }
 
-/// One start of a binary. The next start replaces all of it.
+/// One start of a binary. The next start that follows a decision replaces it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Started {
     pub(super) binary: Digest,
@@ -184,7 +184,7 @@ impl Restart {
         !matches!(self.files(), Some(Unverified { .. }) | None)
     }
 
-    /// Whether the files may be partly those of that copy.
+    /// Whether the files may be partly those of a `--back-up-data` copy.
     pub fn is_half_restored(&self) -> bool {
         matches!(self.files(), Some(RestoringBackup(_) | BackupAbandoned))
     }
@@ -236,7 +236,7 @@ impl Restart {
         !self.is_rollback(running) && running != self.origin().binary
     }
 
-    /// Whether it has, and a rollback can still undo that.
+    /// Whether `running` comes from an update that a rollback can still undo.
     pub fn can_roll_back(&self, running: Digest) -> bool {
         self.is_update(running) && !self.task().is_irreversible
     }

@@ -173,9 +173,14 @@ fn start_waits_for_its_restores() {
     let [old, new, _] = binaries();
     let copy = CopyId::numbered(1);
     let backup = Start::on_whole_copy(&copy);
+    let sourceless = Start {
+        restores: Vec::new(),
+        ..backup.clone()
+    };
     for (start, states, origin, is_restoring) in [
         (Start::default(), ["Unverified"; 2], old, false),
         (return_to_origin(), ["Unverified"; 2], old, true),
+        (sourceless, ["BackupAbandoned"; 2], new, false),
         (backup, ["RestoringBackup", "BackupAbandoned"], new, true),
     ] {
         let mut records = Records::default();

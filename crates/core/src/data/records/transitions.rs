@@ -145,13 +145,15 @@ impl Records {
         // The next process is counted afresh, but strictly in the models that this one lacked.
         attempts.suspect.extend(models_of(restart.missing()));
         attempts.unchecked_since_unix_ms = None;
+        if start.restores_backup {
+            // Neither a retry nor a comparison may return to the data that is discarded on purpose.
+            attempts.origin = Origin::uncounted(attempts.task.target);
+            self.last_reading = None;
+        }
         let files = match &start.restores[..] {
-            [backup] if start.restores_backup => {
-                // Neither a retry nor a comparison may return to the data that is discarded on purpose.
-                attempts.origin = Origin::uncounted(attempts.task.target);
-                self.last_reading = None;
-                LiveFiles::RestoringBackup(backup.clone())
-            }
+            [backup] if start.restores_backup => LiveFiles::RestoringBackup(backup.clone()),
+            // An earlier release stored this decision without its source, so the rollback must be repeated.
+            _ if start.restores_backup => LiveFiles::BackupAbandoned,
             new => LiveFiles::Unverified {
                 // A return to the origin undoes the earlier restores.
                 restores: match start.returns_to_origin() {
@@ -242,7 +244,7 @@ impl Records {
         }
     }
 
-    /// Reports an import, in place of that into an earlier process.
+    /// Adds the finding of an import. It replaces the finding of an earlier import.
     pub(crate) fn record_import(&mut self, imported: Export) {
         if let Some(Attempts { findings, .. }) = self.attempts_mut() {
             findings.retain(|it| !matches!(it, Finding::Carried(_)));
