@@ -89,6 +89,18 @@ fn every_stored_state_loads_and_is_stored_unchanged() {
     }
 }
 
+/// Commit 9b674a50 kept a retry's restore in the list when it began the rollback.
+#[test]
+fn earlier_attempts_restore_does_not_get_the_backup_deleted() {
+    let [old, ..] = binaries();
+    let mut records = load(json!({
+        "origin": { "binary": old, "copy": ["c-1", null] }, "started": old, "is_unchecked": true,
+        "restores": return_to_origin().restores
+    }));
+    assert_eq!(records.end_restores(RestoresEnd::Completed), None);
+    assert!(records.is_half_restored());
+}
+
 /// The simulation keeps its records in memory, so it would not notice a state that storing changes.
 #[test]
 fn every_state_within_six_transitions_survives_storing() {
