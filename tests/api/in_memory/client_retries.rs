@@ -103,6 +103,14 @@ async fn unknown_outcome_survives_later_errors() {
     }
 }
 
+/// The client gives this code to a body that is not the API's.
+#[tokio::test(start_paused = true)]
+async fn proxy_error_on_a_write_is_an_unknown_outcome() {
+    pace_clock();
+    let error = post_to_failing_stub(&["unknown_answer"], RESPONSE_DELAY * 5).await;
+    assert!(matches!(error, Error::OutcomeUnknown { .. }), "{error}");
+}
+
 /// The first endpoint accepts connections but never responds, like a stopped process.
 #[tokio::test(start_paused = true)]
 async fn frozen_endpoint_leaves_time_for_the_others() {

@@ -20,8 +20,12 @@ impl ErrorResponse {
 
     /// Returns true if another member may succeed: this one may be cut off, or dead behind a proxy.
     pub(super) fn is_members_own(&self) -> bool {
-        self.is_leaderless()
-            || self.body.code == "unknown_answer" && matches!(self.status, 502..=504)
+        self.is_leaderless() || self.is_from_proxy()
+    }
+
+    /// Returns true if a proxy got no response from the member, which may have received the request.
+    pub(super) fn is_from_proxy(&self) -> bool {
+        self.body.code == "unknown_answer" && matches!(self.status, 502..=504)
     }
 
     /// Returns true if the write may or may not have been committed.

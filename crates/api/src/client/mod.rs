@@ -447,6 +447,10 @@ impl Client {
                     let (is_unknown, is_retryable) =
                         (rejection.is_outcome_unknown(), should_retry(&rejection));
                     let is_members_own = rejection.is_members_own();
+                    if request.key.is_some() && rejection.is_from_proxy() {
+                        let why = format!("a proxy responded with HTTP {}", rejection.status);
+                        unknown_outcome = Some(Error::OutcomeUnknown { why });
+                    }
                     let error = Error::Refused(rejection);
                     if !is_retryable {
                         // "No leader" does not tell us whether an earlier attempt took effect.
