@@ -34,6 +34,9 @@ pub(super) struct Carried {
 #[derive(Default, Serialize, Deserialize)]
 struct Replaced {
     secrets: BTreeMap<String, BTreeSet<String>>,
+    /// The file's earlier text, if an edit had made it invalid.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    unparsed: Option<String>,
 }
 
 /// Returns `path`, and the path of a write of it that a crash has interrupted.
@@ -162,7 +165,13 @@ pub(super) async fn keep_replaced(helper: &Helper, values: [&Secrets; 2]) -> Res
         return Ok(());
     }
     let path = helper.directory.join(REPLACED_FILE);
-    let mut replaced: Replaced = read(&path).await?.unwrap_or_default();
+    let earlier = path.clone();
+    let earlier = run_blocking(move || files::read_if_present(&earlier)).await?;
+    let earlier = earlier.unwrap_or_default();
+    let mut replaced = serde_json::from_slice(&earlier).unwrap_or_else(|_| Replaced {
+        secrets: BTreeMap::new(),
+        unparsed: (!earlier.is_empty()).then(|| String::from_utf8_lossy(&earlier).into_owned()),
+    });
     for (name, value) in values.iter().flat_map(|it| it.0.clone()) {
         replaced.secrets.entry(name).or_default().insert(value);
     }
@@ -235,6 +244,28 @@ mod tests {
         }
         let why = Unknown::failed("connection reset");
         assert_eq!(shield_refusal(why.clone(), false), Err(why));
+    }
+
+    #[tokio::test]
+    async fn invalid_file_of_replaced_secrets_is_not_overwritten() {
+        let directory = tempfile::tempdir().unwrap();
+        let helper = Helper {
+            directory: directory.path().to_owned(),
+            command: Vec::new(),
+            transient_unit: None,
+        };
+        let path = helper.directory.join(REPLACED_FILE);
+        std::fs::write(&path, r#"{"secrets": {"key": ["first"],}}"#).unwrap();
+        for value in ["second", "third"] {
+            let secrets = Secrets([("key".to_owned(), value.to_owned())].into());
+            keep_replaced(&helper, [&secrets, &Secrets::default()])
+                .await
+                .unwrap();
+        }
+        let text = std::fs::read_to_string(&path).unwrap();
+        for value in ["first", "second", "third"] {
+            assert!(text.contains(value), "{text}");
+        }
     }
 
     #[test]
