@@ -75,11 +75,7 @@ pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), 
     else {
         return Ok(());
     };
-    if Owners::of(process.pid)
-        .jobs()
-        .await
-        .is_ok_and(|it| !it.stop)
-    {
+    if Owners::is_spared(process.pid).await {
         return Ok(());
     }
     let (aegis, _lock) = (adapter.as_aegis()?, lock(helper).await?);
@@ -143,10 +139,7 @@ pub(super) async fn is_stop_pending(helper: &Helper) -> Result<bool, Unknown> {
         return Ok(false);
     };
     let is_spared = !written.elapsed().is_ok_and(|it| it < EXIT_WAIT)
-        && Owners::of(process.pid)
-            .jobs()
-            .await
-            .is_ok_and(|it| !it.stop)
+        && Owners::is_spared(process.pid).await
         && process.is_running();
     if is_spared {
         discard(helper).await?;

@@ -40,8 +40,9 @@ pub(super) struct Jobs {
 }
 
 impl Owners {
-    pub fn of(pid: u32) -> Self {
-        let group = proc::control_group(pid).unwrap_or_default();
+    pub fn of(pid: u32) -> Result<Self, Error> {
+        let group = proc::control_group(pid)
+            .ok_or_else(|| Error::manager("systemd", "cannot read the database's control group"))?;
         // Any unit inside the outermost one belongs to a user's own systemd.
         let unit = group
             .split('/')
@@ -55,11 +56,14 @@ impl Owners {
             it.chars()
                 .all(|it| it.is_ascii_alphanumeric() || "-_.".contains(it))
         });
-        Self(
-            unit.into_iter()
-                .chain(user.map(|it| format!("pm2-{it}.service")))
-                .collect(),
-        )
+        let startup_unit = user.map(|it| format!("pm2-{it}.service"));
+        Ok(Self(unit.into_iter().chain(startup_unit).collect()))
+    }
+
+    /// Whether systemd is known to have no stop queued for the process.
+    pub async fn is_spared(pid: u32) -> bool {
+        let jobs = async { Self::of(pid)?.jobs().await };
+        jobs.await.is_ok_and(|it| !it.stop)
     }
 
     pub async fn jobs(&self) -> Result<Jobs, Error> {
@@ -117,7 +121,8 @@ impl StopUnit {
     }
 
     /// Returns false if the database's unit is still starting or stopping.
-    async fn arm(&self, owners: &Owners) -> Result<bool, Error> {
+    async fn arm(&self, owners: Result<Owners, Error>) -> Result<bool, Error> {
+        let owners = owners?;
         let units = owners.0.join(" ");
         let settings =
             Digest::of(format!("{:?}", (&units, &self.prefix, &self.export)).as_bytes()).short();
@@ -183,7 +188,7 @@ impl Protector {
         }
         let owners = Owners::of(process.pid);
         process.is_running()
-            && unit.arm(&owners).await.unwrap_or_else(|why| {
+            && unit.arm(owners).await.unwrap_or_else(|why| {
                 tracing::warn!(%why, "a shutdown will not export the secrets");
                 *failed_at = Some(Instant::now());
                 false
@@ -194,6 +199,12 @@ impl Protector {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn unknown_control_group_is_no_evidence() {
+        assert!(Owners::of(u32::MAX).is_err());
+        assert!(!Owners::is_spared(u32::MAX).await);
+    }
 
     #[test]
     fn only_a_shutdown_or_a_stop_of_an_owner_counts() {
