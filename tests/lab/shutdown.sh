@@ -211,8 +211,8 @@ set_other_value_before_import() {
 }
 
 # Like an application that revokes its credentials as it stops, and stores new ones at its next start.
-delete_secret_during_stop() {
-    unit application Type=oneshot RemainAfterExit=yes ExecStart=/bin/true 'ExecStop=/bin/sleep 3' \
+delete_secret_during_stop() { # SECONDS
+    unit application Type=oneshot RemainAfterExit=yes ExecStart=/bin/true "ExecStop=/bin/sleep $1" \
         'ExecStop=/usr/bin/curl -fsX DELETE localhost:7001/api/v1/vault/secrets/second' '[Unit]' After=aegis-axonml.service
     rm secrets.7001/second
     await_poll

@@ -24,7 +24,8 @@ const SYSTEMD: &str = "\
     no-daemon: each_node delete_secret first; daemons disable REBOOT within 60 all_up REBOOT enable_daemons; expect_kept
     other-value: daemons disable REBOOT set_other_value_before_import
     hung: kill -STOP $(pid_of 7001) REBOOT check_stop_delay; expect_loss vault 7001
-    late-deletion: delete_secret_during_stop; daemons disable REBOOT within 60 all_up; set_secret third 7001; enable_daemons; expect_kept_or_reported
+    deletion-in-stop: delete_secret_during_stop 3 REBOOT expect_kept
+    late-deletion: delete_secret_during_stop 18; daemons disable REBOOT within 60 all_up; set_secret third 7001; enable_daemons; expect_kept_or_reported
     full-at-shutdown: use_small_disk; fill_disk REBOOT free_disk; expect_loss vault 7001
     full-at-start: use_small_disk; daemons disable REBOOT fill_disk; enable_daemons || true; free_disk; expect_kept
     soak: change_secrets_in_soak REBOOT finish_interrupted_plan";

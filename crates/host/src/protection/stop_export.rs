@@ -11,7 +11,7 @@ use std::time::Duration;
 use aegis_updates_core::data::carry::{Carry, MemoryState};
 use aegis_updates_core::data::unknown::Unknown;
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::carried::{self, Carried, read_vault};
 use super::carry::{run_of, running_holder, vault_written_in};
@@ -32,6 +32,9 @@ const FILE: &str = "stopped.json";
 const LOCK_FILE: &str = "stopped.lock";
 /// How long the count of a database without a data directory may take.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long applications get to stop. It leaves time for an export within `stop_unit::TIME_LIMIT`.
+const CLIENT_STOP_WAIT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a process may outlive the stop of its unit before its export counts as outdated.
 const EXIT_WAIT: Duration = Duration::from_secs(15);
 
@@ -65,11 +68,6 @@ pub async fn is_planned(helper: &Helper) -> bool {
 /// Does nothing unless the database runs, and systemd is about to stop it. After a failure, the
 /// daemon reports the loss as it does after a crash. Blocks briefly.
 pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), Unknown> {
-    let Catalog {
-        adapter,
-        data_dir,
-        helper,
-    } = catalog;
     let process = proc::find_database(install, port).and_then(ProcessIdentity::from_pid);
     let Some((process, launch)) = process.and_then(|it| Some((it, Launch::from_pid(it.pid)?)))
     else {
@@ -78,6 +76,32 @@ pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), 
     if Owners::is_spared(process.pid).await {
         return Ok(());
     }
+    let deadline = Instant::now() + CLIENT_STOP_WAIT;
+    let has_clients = async || {
+        let found = async { Owners::of(process.pid)?.has_stopping_clients().await };
+        found.await.unwrap_or(false)
+    };
+    // An application may change secrets as it stops. systemd stops the database only after it, so this
+    // wait does not delay a shutdown. The first export remains if the second fails.
+    if has_clients().await {
+        export(catalog, process, &launch).await?;
+        while Instant::now() < deadline && has_clients().await {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+    export(catalog, process, &launch).await
+}
+
+async fn export(
+    catalog: &Catalog,
+    process: ProcessIdentity,
+    launch: &Launch,
+) -> Result<(), Unknown> {
+    let Catalog {
+        adapter,
+        data_dir,
+        helper,
+    } = catalog;
     let (aegis, _lock) = (adapter.as_aegis()?, lock(helper).await?);
     let Stopped { mut carry, carried } = match carried::read(&path(helper)).await? {
         Some(earlier) => earlier,
@@ -91,7 +115,7 @@ pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), 
             }
         }
     };
-    let directory = Location::find(adapter, data_dir.as_ref(), Some(&launch), &helper.directory)
+    let directory = Location::find(adapter, data_dir.as_ref(), Some(launch), &helper.directory)
         .map(|it| it.path);
     let memory = MemoryState {
         run: run_of(process),
@@ -102,7 +126,7 @@ pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), 
     };
     carry.note_unplanned_exit(memory, None, &adapter.models_in_memory());
     let mode = carry.export_mode();
-    let vault = match aegis.keeps_secrets(&launch, directory.as_deref()).await {
+    let vault = match aegis.keeps_secrets(launch, directory.as_deref()).await {
         true => Default::default(),
         false => read_vault(aegis, mode).await?,
     };
@@ -110,7 +134,7 @@ pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), 
     carry.record_export(&exported, memory, None);
     carry.is_from_stop = true;
     if let Some(holder) = carry.holder.as_mut().filter(|_| directory.is_none())
-        && let Ok(Some(models)) = timeout(COUNT_TIMEOUT, volatile::models(adapter, &launch)).await
+        && let Ok(Some(models)) = timeout(COUNT_TIMEOUT, volatile::models(adapter, launch)).await
     {
         holder.volatile = models;
     }

@@ -66,25 +66,56 @@ impl Owners {
         jobs.await.is_ok_and(|it| !it.stop)
     }
 
-    pub async fn jobs(&self) -> Result<Jobs, Error> {
+    async fn jobs(&self) -> Result<Jobs, Error> {
+        Ok(self.parse_jobs(&list_jobs().await?))
+    }
+
+    /// Whether a service that systemd stops before these units has yet to stop.
+    pub async fn has_stopping_clients(&self) -> Result<bool, Error> {
+        if self.0.is_empty() {
+            return Ok(false);
+        }
         let mut command = systemctl();
-        command.args(["list-jobs", "--no-legend", "--full"]);
-        Ok(self.parse_jobs(&run_manager("systemd", command).await?))
+        command
+            .args(["show", "--value", "--property=Before", "--"])
+            .args(&self.0);
+        let later = run_manager("systemd", command).await?;
+        let is_client = |unit: &&str| {
+            unit.ends_with(".service")
+                && !unit.starts_with(SECRETS_UNIT_PREFIX)
+                && self.0.iter().all(|it| it != unit)
+        };
+        let clients = Vec::from_iter(later.split_whitespace().filter(is_client));
+        let list = list_jobs().await?;
+        Ok(queued(&list).any(|(unit, stops)| stops && clients.contains(&unit)))
     }
 
     fn parse_jobs(&self, list: &str) -> Jobs {
         let mut jobs = Jobs::default();
-        for line in list.lines() {
-            if let [_, unit, kind, ..] = Vec::from_iter(line.split_whitespace())[..]
-                && (unit == "shutdown.target" || self.0.iter().any(|it| it == unit))
-            {
+        for (unit, stops) in queued(list) {
+            if unit == "shutdown.target" || self.0.iter().any(|it| it == unit) {
                 jobs.any = true;
-                jobs.stop |=
-                    unit == "shutdown.target" || kind == "stop" || kind.ends_with("restart");
+                jobs.stop |= unit == "shutdown.target" || stops;
             }
         }
         jobs
     }
+}
+
+async fn list_jobs() -> Result<String, Error> {
+    let mut command = systemctl();
+    command.args(["list-jobs", "--no-legend", "--full"]);
+    run_manager("systemd", command).await
+}
+
+/// Returns the unit of each job, and whether the job stops it. A restart becomes a start once its unit
+/// has stopped.
+fn queued(list: &str) -> impl Iterator<Item = (&str, bool)> {
+    list.lines().filter_map(|line| {
+        let mut words = line.split_whitespace().skip(1);
+        let (unit, kind) = words.next().zip(words.next())?;
+        Some((unit, kind == "stop" || kind.ends_with("restart")))
+    })
 }
 
 fn name(node: &str) -> String {
