@@ -228,7 +228,13 @@ fn compare(facts: &Facts, writer: &Reading, target: &Reading) -> Result<Vec<Loss
         }
     }
     let losses = merge(losses, writer.emptied_by(target));
-    Ok(merge(losses, writer.changed_values(target)))
+    let mut changed = writer.changed_values(target);
+    // A writer that cannot read a model's files has no values for the target to change. This happens if
+    // an older binary was installed, and is only assumed to have run.
+    changed.retain(|it| {
+        writer.has_records(&it.model) || target.files_unread_by(&it.model, writer).is_empty()
+    });
+    Ok(merge(losses, changed))
 }
 
 /// Returns the items of `later` that shrank between two earlier readings, unless they have lost their
