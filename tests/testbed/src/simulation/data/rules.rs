@@ -132,6 +132,17 @@ impl Data {
         places.any(|files| self.promises.is_in(files, model))
     }
 
+    /// Whether one copy has all the records that the process lacks. Clients may have written others
+    /// before `check_serving` runs, because that waits for a running daemon.
+    fn is_completed_by_a_copy(&self, model: &str) -> bool {
+        self.copies.values().any(|copy| {
+            let mut rows = stored(&copy.files, model).unwrap_or_default();
+            rows.retain(|key, _| self.promises.acknowledged[model].contains_key(key));
+            rows.extend(&self.memory[model]);
+            self.promises.matches(model, Some(&rows))
+        })
+    }
+
     /// Checks that `change` does not remove the last instance of any acknowledged write.
     fn check_recoverable(&mut self, what: &str, change: impl FnOnce(&mut Self)) {
         let before = STORED_MODELS.map(|model| self.is_recoverable(model));
@@ -247,7 +258,8 @@ impl Data {
             let is_allowed = !self.lacks(model)
                 || self.promises.accepted.contains(model)
                 || self.promises.exposed.contains(model)
-                || self.promises.reported.contains(model) && self.is_recoverable(model);
+                || self.promises.reported.contains(model)
+                    && (self.is_recoverable(model) || self.is_completed_by_a_copy(model));
             let what = "serves without acknowledged writes to";
             self.promises.require("R6", is_allowed, what, model);
         }
