@@ -1,3 +1,5 @@
+//! Tests the transitions of a restart, and its stored form.
+
 use serde_json::{Value, json};
 
 use super::*;
