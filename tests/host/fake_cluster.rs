@@ -52,6 +52,7 @@ impl FakeCluster {
             observe_only: false,
             others_unverified: false,
             drain_over: false,
+            is_plan_irreversible: false,
             cannot_record_loss: false,
             can_report_own_fault: true,
             statements: Default::default(),

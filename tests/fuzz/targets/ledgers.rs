@@ -107,6 +107,7 @@ fn inputs(ledger: &Ledger, uptime_ms: u64) -> Vec<Input> {
         observe_only: false,
         others_unverified: false,
         drain_over: false,
+        is_plan_irreversible: false,
         cannot_record_loss: false,
         can_report_own_fault: true,
         statements: Default::default(),

@@ -332,7 +332,16 @@ fn data_task(context: &StepContext, work: &Work) -> Option<DataTask> {
     let (target, is_rollback, is_irreversible, rollback_target) = match &intent.goal {
         // Staging without a URL uses a saved binary, which means a rollback unless the plan is a
         // restart.
-        Goal::Stage { target, url, .. } => (target, url.is_none() && !intent.restart, false, None),
+        Goal::Stage { target, url, .. } => {
+            let is_irreversible =
+                url.is_some() && applied.is_some_and(|it| it.is_plan_irreversible);
+            (
+                target,
+                url.is_none() && !intent.restart,
+                is_irreversible,
+                None,
+            )
+        }
         Goal::Update {
             target,
             rollback_target,

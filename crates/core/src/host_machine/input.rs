@@ -99,6 +99,9 @@ pub struct AppliedState {
     /// Whether the intent's plan is active.
     #[serde(rename = "live")]
     pub is_plan_active: bool,
+    /// The intent's plan cannot be rolled back. A staging intent does not carry this.
+    #[serde(default)]
+    pub is_plan_irreversible: bool,
     /// Accepted permits for work whose result has not been reported yet.
     #[serde(rename = "open")]
     pub open_permits: Vec<Permit>,
@@ -313,6 +316,7 @@ impl AppliedState {
             generation: node.generation,
             intent: node.intent.clone(),
             is_plan_active,
+            is_plan_irreversible: plan.is_some_and(Plan::is_irreversible),
             open_permits: node.open_permits.clone(),
             result: node.result.clone(),
             sequence: node.sequence,

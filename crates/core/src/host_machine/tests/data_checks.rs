@@ -27,6 +27,17 @@ fn position(harness: &Harness, effect: &str) -> Option<usize> {
     harness.effects.iter().position(|name| *name == effect)
 }
 
+/// The rehearsal would otherwise require space for copies that the update never makes.
+#[test]
+fn rehearsal_knows_that_the_plan_is_irreversible() {
+    for is_irreversible in [false, true] {
+        let mut harness = Harness::new();
+        harness.applied.is_plan_irreversible = is_irreversible;
+        run_with_data_checks(&mut harness, stage(Some("https://example.com/new")));
+        assert_eq!(harness.rehearsed.unwrap().is_irreversible, is_irreversible);
+    }
+}
+
 #[test]
 fn data_is_compared_and_replayed_before_the_undrain() {
     let mut harness = Harness::new();

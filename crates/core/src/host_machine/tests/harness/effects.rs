@@ -30,6 +30,7 @@ impl Harness {
                 for_reboot: true, ..
             } => output = EffectOutput::Data(DataOutcome::default()),
             Effect::AskPeers { .. } => output = EffectOutput::Peers(self.peers.clone()),
+            Effect::Data(DataEffect::Rehearse(task)) => self.rehearsed = Some(task),
             Effect::Data(DataEffect::Protect(_)) => {
                 let protection = Protection {
                     may_step_aside: false,

@@ -16,8 +16,8 @@ use crate::fleet::observation::{Database, IntentResult, Notice, Observation, Rep
 use crate::fleet::view::Replication;
 use crate::host_machine::ledger::EffectOwner;
 use crate::host_machine::{
-    Action, AppliedState, Effect, EffectDone, Failure, HealthProbe, Host, Input, LaunchConfig,
-    Ledger, ManagerStatus, Now, Process, advance,
+    Action, AppliedState, DataTask, Effect, EffectDone, Failure, HealthProbe, Host, Input,
+    LaunchConfig, Ledger, ManagerStatus, Now, Process, advance,
 };
 use crate::host_model::HostModel;
 use crate::plans::deadlines::Deadlines;
@@ -142,6 +142,7 @@ pub(crate) struct Harness {
     pub backed_up: Option<Digest>,
     /// The binaries whose data was copied between a stop and a start.
     pub data_copies: Vec<Digest>,
+    pub rehearsed: Option<DataTask>,
     /// Whether the latest stop asked for the database to stay down.
     stays_down: bool,
     /// New intents belong to a restart plan.
@@ -182,6 +183,7 @@ impl Harness {
                 observe_only: false,
                 others_unverified: false,
                 drain_over: false,
+                is_plan_irreversible: false,
                 cannot_record_loss: false,
                 can_report_own_fault: true,
                 statements: Default::default(),
@@ -215,6 +217,7 @@ impl Harness {
             reports: Vec::new(),
             start_count: 0,
             backed_up: None,
+            rehearsed: None,
             data_copies: Vec::new(),
             stays_down: false,
             is_restart_plan: false,
