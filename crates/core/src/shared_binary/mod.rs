@@ -104,10 +104,22 @@ impl Sharer {
         matters
     }
 
+    /// Whether a start from the ecosystem file would undo this node's rollback.
+    fn is_exposed_to(&self, file: Digest) -> bool {
+        self.access == Access::Direct && self.history.rejected == Some(file)
+    }
+
+    /// Returns a node whose unresponsive daemon keeps the file on a binary that this node has rolled back.
+    pub fn awaits_report_of<'a>(&self, file: Digest, sharers: &'a Sharers) -> Option<&'a NodeName> {
+        let (node, _) = sharers.iter().find(|(_, it)| it.is_none())?;
+        let is_still_needed = highest(file, sharers)?.digest == file;
+        (self.is_exposed_to(file) && !is_still_needed).then_some(node)
+    }
+
     /// Returns the nodes that keep the file on a binary that this node has rolled back, if no plan
     /// is about to change them.
     pub fn held_back_by<'a>(&self, file: Digest, sharers: &'a Sharers) -> Vec<&'a NodeName> {
-        let is_exposed = self.access == Access::Direct && self.history.rejected == Some(file);
+        let is_exposed = self.is_exposed_to(file);
         let holds = |it: &Sharer| {
             !it.is_in_plan
                 && it

@@ -114,6 +114,29 @@ fn rollback_names_the_node_that_keeps_the_file() {
     }
 }
 
+#[test]
+fn rollback_names_the_unresponsive_daemon_that_keeps_the_file() {
+    let mut rolled_back = sharer(3, 3);
+    rolled_back.history.settle(binary(2));
+    for (own, file, other, is_reported) in [
+        (&rolled_back, 3, None, true),
+        (&rolled_back, 2, None, false),
+        (&rolled_back, 3, Some(sharer(2, 3)), false),
+        (&sharer(2, 3), 3, None, false),
+    ] {
+        let sharers = named([Some(own.clone()), other]);
+        let node = own.awaits_report_of(binary(file).digest, &sharers);
+        assert_eq!(node, is_reported.then_some(&sharers[1].0));
+    }
+    // A third node still runs the release, so starting the daemon would change nothing.
+    let mut sharers = named([Some(rolled_back.clone()), None]);
+    sharers.push(("c".parse().unwrap(), Some(sharer(3, 3))));
+    assert_eq!(
+        rolled_back.awaits_report_of(binary(3).digest, &sharers),
+        None
+    );
+}
+
 #[derive(Debug, Clone)]
 struct Machine {
     file: u8,

@@ -3,6 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::shared_binary::Obstacle;
@@ -21,6 +22,8 @@ pub(crate) enum Problem {
         version: String,
         source: PathBuf,
     },
+    /// This node has been rolled back, but the file cannot follow without that node's daemon.
+    AwaitsDaemon(NodeName),
     /// The file should hold `version`, of which `source` is a copy.
     Differs {
         version: String,
@@ -77,6 +80,13 @@ impl Problem {
                     shell_quote(version),
                     quote(source),
                     nodes.join(",")
+                );
+            }
+            Self::AwaitsDaemon(node) => {
+                return format!(
+                    "the shared binary {shared} stays on the newer release, because {}. A start from the ecosystem file \
+                     would undo this node's rollback. Start or upgrade that daemon",
+                    Obstacle::Unresponsive(node.clone())
                 );
             }
             Self::OlderStart => {

@@ -96,6 +96,9 @@ impl Survey {
     }
 
     fn held_back(&self, own: &Sharer, paths: &HostPaths) -> Option<Problem> {
+        if let Some(node) = own.awaits_report_of(self.file, &self.sharers) {
+            return Some(Problem::AwaitsDaemon(node.clone()));
+        }
         let nodes = own.held_back_by(self.file, &self.sharers);
         let binary = own.history.settled.as_ref().filter(|_| !nodes.is_empty())?;
         Some(Problem::HeldBack {
