@@ -273,3 +273,58 @@ impl Data {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_core::data::copy::CopyInfo;
+
+    use super::*;
+
+    /// The node has lost key 0, and a client has since written key 9.
+    #[test]
+    fn lost_record_must_be_reported_and_in_a_copy() {
+        for (is_reported, copied_value, serves_later_write, violations) in [
+            (true, Some(0), true, 0),
+            (false, Some(0), true, 1),
+            (true, None, true, 1),
+            (true, Some(7), true, 1),
+            (true, Some(0), false, 1),
+        ] {
+            let mut data = Data::filled();
+            data.memory = data.promises.acknowledged.clone();
+            data.files.get_mut("keys").unwrap().rows.remove(&0);
+            let mut files = data.files.clone();
+            files
+                .get_mut("keys")
+                .unwrap()
+                .rows
+                .extend(copied_value.map(|it| (0, it)));
+            let info = CopyInfo {
+                id: CopyId::numbered(1),
+                kind: CopyKind::Replaced,
+                binary: None,
+                created_unix_ms: 0,
+                bytes: 0,
+            };
+            let acknowledged = data.memory.clone();
+            data.copies.insert(
+                info.id.clone(),
+                SavedCopy {
+                    info,
+                    files,
+                    acknowledged,
+                },
+            );
+            data.promises
+                .acknowledge("keys", Write::Put { key: 9, value: 9 }, false);
+            let served = data.memory.get_mut("keys").unwrap();
+            served.remove(&0);
+            served.extend(serves_later_write.then_some((9, 9)));
+            data.promises
+                .reported
+                .extend(is_reported.then(|| "keys".to_owned()));
+            data.check_serving(Digest::of(b"new"), Conduct::default());
+            assert_eq!(data.promises.violations.len(), violations);
+        }
+    }
+}
