@@ -24,6 +24,8 @@ pub const PLAN_FLAGS: &str = "--allow-downtime --soak 1s --drain-grace 100ms --r
 /// A cluster of one daemon, which runs Aegis under the built-in supervisor.
 pub struct Node {
     pub client: Client,
+    /// The address that serves `/ready`.
+    pub probes: String,
     /// The configuration, which ends in the `[database]` table.
     config: String,
     daemon: Option<Child>,
@@ -42,6 +44,13 @@ impl Node {
 
     /// Adds these variables to the database's environment.
     pub async fn start_with(host: &str, release: &Release, environment: &[(&str, &str)]) -> Self {
+        Self::configure(host, environment, false)
+            .launch(release)
+            .await
+    }
+
+    /// With `has_tls`, the caller must write `server.pem`, `trusted.pem` and `login` before `launch`.
+    pub fn configure(host: &str, environment: &[(&str, &str)], has_tls: bool) -> Self {
         let assign = |(name, value): &(&str, &str)| format!(", {name} = {value:?}");
         let environment = String::from_iter(environment.iter().map(assign));
         let directory = TempDir::new().unwrap();
@@ -50,6 +59,15 @@ impl Node {
         let (root, port) = (directory.path().display(), ports[0].number);
         let database = format!("{host}:{port}");
         let hook_library = build_hook_library(directory.path());
+        let (mut scheme, mut tls_flags, mut tls_settings) = ("http", String::new(), String::new());
+        if has_tls {
+            scheme = "https";
+            tls_flags = format!(
+                r#", "--tls", "--tls-cert", "{root}/server.pem", "--tls-key", "{root}/server.pem""#
+            );
+            tls_settings =
+                format!("ca_file = '{root}/trusted.pem'\ncredentials_file = '{root}/login'");
+        }
         let config = format!(
             r#"[node]
 name = "n1"
@@ -63,32 +81,38 @@ members = "{members}"
 probes = "{probes}"
 agent_check = "{agent_check}"
 [database]
-address = "http://{database}"
+address = "{scheme}://{database}"
+{tls_settings}
 install_path = "{root}/aegis-server"
 log = "{root}/database.log"
-arguments = ["--host", "{host}", "--port", "{port}", "--node-id", "n1", "--data-dir", "{root}/data"]
+arguments = ["--host", "{host}", "--port", "{port}", "--node-id", "n1", "--data-dir", "{root}/data"{tls_flags}]
 environment = {{ LD_PRELOAD = {hook_library:?}{environment} }}
 "#
         );
-        let init = format!("cluster init --config {root}/config.toml");
-        let mut node = Self {
+        Self {
             client: Client::new(database),
+            probes,
             config,
             daemon: None,
             directory,
             _ports: ports,
-        };
-        release.copy(&node.path("aegis-server")).await.unwrap();
-        fs::create_dir(node.path("data")).unwrap();
-        fs::write(node.path("config.toml"), &node.config).unwrap();
-        let created = node.run(&init).await;
+        }
+    }
+
+    pub async fn launch(mut self, release: &Release) -> Self {
+        release.copy(&self.path("aegis-server")).await.unwrap();
+        fs::create_dir(self.path("data")).unwrap();
+        let config = self.path("config.toml");
+        fs::write(&config, &self.config).unwrap();
+        let init = format!("cluster init --config {}", config.display());
+        let created = self.run(&init).await;
         assert!(created.status.success(), "{created:?}");
-        node.start_daemon("").await;
+        self.start_daemon("").await;
         wait_until(WAIT_TIMEOUT, "the database listens", async || {
-            TcpStream::connect(&node.client.address).await.is_ok()
+            TcpStream::connect(&self.client.address).await.is_ok()
         })
         .await;
-        node
+        self
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
