@@ -53,11 +53,14 @@ use crate::installation::install::Install;
 use crate::process::launch::Launch;
 use crate::process::pm2::{App, ecosystem};
 use crate::process::{ProcessIdentity, ServiceChange, Systemd};
-use crate::shared_binary::replace::Replacement;
+use crate::shared_binary::replace::{Part, Replacement};
 use crate::storage::files::io_context;
 use crate::storage::{files, json_file};
 
 /// The work of one helper process.
+///
+/// Between an installation and the daemon's restart, the helper is of another release. A new field
+/// therefore needs a default, and work that an older helper would misread needs a new variant.
 #[derive(Clone, Serialize, Deserialize)]
 pub enum Job {
     /// Checks that namespaces can be created.
@@ -84,12 +87,23 @@ pub enum Job {
     ChangeService(ServiceChange),
     /// Replaces a binary that several nodes share.
     ReplaceShared(Replacement),
+    /// Writes or discards the file for `ReplaceShared`.
+    PrepareShared(Replacement),
     /// Evaluates a PM2 ecosystem file, without and with these variables.
-    EvaluateEcosystem(App, PathBuf, BTreeMap<String, String>),
+    EvaluateEcosystem(App, PathBuf, #[serde(default)] BTreeMap<String, String>),
     /// Finds the next start of a unit whose environment file the daemon's sandbox hides.
     ReadUnit(String, Box<Launch>),
     /// Checks that a new data directory is empty and writable.
     InspectNewDirectory(Location),
+}
+
+impl From<Replacement> for Job {
+    fn from(replacement: Replacement) -> Self {
+        match replacement.part {
+            Part::Commit(_) => Self::ReplaceShared(replacement),
+            Part::Prepare | Part::Discard => Self::PrepareShared(replacement),
+        }
+    }
 }
 
 /// Wraps a job or a result, because `json_file` stores only JSON objects.
@@ -162,7 +176,9 @@ pub async fn execute(
         }
         Job::CheckService(change) => encode_status(change.check(install, probe).await),
         Job::ChangeService(change) => encode_status(change.apply(install, probe).await),
-        Job::ReplaceShared(replacement) => encode_status(replacement.apply()),
+        Job::ReplaceShared(replacement) | Job::PrepareShared(replacement) => {
+            encode_status(replacement.apply())
+        }
         Job::EvaluateEcosystem(app, file, stored) => {
             encode(Ok(ecosystem::evaluate(&app, &file, &stored).await))
         }
@@ -229,7 +245,25 @@ fn lock_copies(directory: &Path) -> Result<File> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    /// Release 0.4.0 neither sends nor reads `part`.
+    #[test]
+    fn replace_shared_means_a_whole_replacement_in_every_release() {
+        let digest = "0".repeat(64);
+        let fields = json!({ "path": "/a", "current": digest, "source": "/b", "target": digest });
+        let mut replacement: Replacement = serde_json::from_value(fields).unwrap();
+        assert_eq!(replacement.part, Part::Commit(None));
+        for part in [Part::Prepare, Part::Discard] {
+            replacement.part = part;
+            assert_eq!(
+                json!(Job::from(replacement.clone())).get("ReplaceShared"),
+                None
+            );
+        }
+    }
 
     #[test]
     fn job_is_wanted_only_while_its_file_and_its_daemon_exist() {

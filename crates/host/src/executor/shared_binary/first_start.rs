@@ -110,7 +110,7 @@ impl Executor {
                 target: file,
                 part: Part::Discard,
             };
-            if let Err(why) = self.run_job::<()>(Job::ReplaceShared(job)).await {
+            if let Err(why) = self.run_job::<()>(Job::from(job)).await {
                 tracing::warn!(%why, "cannot delete the unused file beside the shared binary");
             }
         }

@@ -398,7 +398,7 @@ impl Executor {
         target: Digest,
         part: Part,
     ) -> Result<Option<Prepared>, Cause> {
-        let job = Job::ReplaceShared(Replacement {
+        let job = Job::from(Replacement {
             path: path.into(),
             current: survey.file,
             source: survey.stored(target, &self.paths).ok_or(Cause::NoRelease)?,
