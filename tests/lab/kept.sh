@@ -216,8 +216,11 @@ if [ "$manager" = systemd ]; then
     on 3 sed -i '/^Restart=/a ExecStop=sh -c "until [ -e /run/go ]; do sleep 0.2; done"' /etc/systemd/system/aegis.service
     on 3 systemctl daemon-reload
 else
-    # Freeze the database at the swap, after the data checks have counted it.
-    on 3 sh -c 'until [ -e /opt/aegis/aegis-server.locked-by-aegis-updates ]; do sleep 0.02; done; pkill -STOP -x aegis-server' &
+    # Freeze the database at the swap, after the data checks have counted it. The stop follows within
+    # milliseconds, so the loop starts no process.
+    on 3 bash -c 'pid=$(pgrep -ox aegis-server); exec 3<> <(:)
+        until [ -e /opt/aegis/aegis-server.locked-by-aegis-updates ]; do read -rt 0.001 -u 3; done
+        kill -STOP "$pid"' &
 fi
 # Only the real Aegis has SQL tables, and replicates writes to them.
 tables_status=$(curl -sm 20 --noproxy '*' -o /dev/null -w '%{http_code}' http://10.91.0.2:9090/api/v1/tables)
