@@ -87,20 +87,29 @@ lab_cut() {
     if mountpoint -q "$at"; then xfs_io -x -c shutdown "$at" || return; fi
     kill -9 "$init"
     while kill -0 "$outer" 2> /dev/null; do sleep 0.05; done
-    if [ -e "$at.disk" ]; then umount "$at" && mount -o loop "$at.disk" "$at"; fi
+    if [ -e "$at.disk" ]; then umount "$at" && mount_disk "$1"; fi
+}
+
+# Another test's mount namespace may still hold the file system that was shut down. `mount -o loop` would reuse it.
+mount_disk() { # HOST
+    local device status=0
+    device=$(losetup --find --show "$LAB/$1.disk") || return
+    mount -o nouuid "$device" "$LAB/$1" || status=$?
+    # A device in use is detached at its last unmount.
+    losetup --detach "$device" && return $status
 }
 
 # Moves a stopped host to its own disk, on which `lab_cut` loses unsynced writes. A reflink would hide a missing sync.
 lab_disk() { # HOST
     local at="$LAB/$1"
     truncate -s 16G "$at.disk" && mkfs.xfs -q -m reflink=0 "$at.disk" && mv "$at" "$at.old" && mkdir "$at" &&
-        mount -o loop "$at.disk" "$at" && cp -a "$at.old/upper" "$at" && sync -f "$at" && rm -rf "$at.old"
+        mount_disk "$1" && cp -a "$at.old/upper" "$at" && sync -f "$at" && rm -rf "$at.old"
 }
 
 # Save and restore the disk of a stopped host.
 lab_save() { copy_disk "$1" "$LAB/$1.disk" "$LAB/$1.image"; }
 lab_restore() { copy_disk "$1" "$LAB/$1.image" "$LAB/$1.disk"; }
-copy_disk() { umount "$LAB/$1" && cp --sparse=always --remove-destination "$2" "$3" && mount -o loop "$LAB/$1.disk" "$LAB/$1"; }
+copy_disk() { umount "$LAB/$1" && cp --sparse=always --remove-destination "$2" "$3" && mount_disk "$1"; }
 
 lab_reboot() { lab_cut "$1"; lab_boot "$1"; lab_wait "$1"; }
 
