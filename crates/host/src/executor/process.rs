@@ -62,8 +62,8 @@ impl Executor {
         Ok(EffectOutput::Nothing)
     }
 
-    /// Allows another signal if the database is healthy after an earlier stop has timed out. Valkey
-    /// abandons a stop if it cannot save. An unhealthy database may still be saving.
+    /// Allows another signal if the database is healthy after an earlier stop has timed out, or may
+    /// never have been sent. Valkey abandons a stop if it cannot save. An unhealthy database may still be saving.
     async fn forget_refused_stop(&self) {
         if !self.process.is_stopping().await {
             return;

@@ -109,6 +109,12 @@ pub trait ServiceBackend: Send + Sync + 'static {
     /// Stops the database and keeps it stopped until `start`.
     fn stop(&self) -> BoxFuture<'_, Result<(), Error>>;
 
+    /// Whether the manager is stopping the database, and another request would signal it a second
+    /// time. systemd merges such requests.
+    fn would_signal_again(&self) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(async { Ok(false) })
+    }
+
     /// Whether every automatic restart raises `ServiceStatus::restart_count`.
     fn counts_restarts(&self) -> bool {
         false

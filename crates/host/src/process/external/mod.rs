@@ -174,7 +174,7 @@ impl ProcessManager for ExternalManager {
     }
 
     fn forget_overdue_stop(&self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(self.stop_record.remove_if_overdue())
+        Box::pin(self.remove_overdue_record())
     }
 
     fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, Error>> {

@@ -74,7 +74,13 @@ impl ExternalManager {
         stays_down: bool,
     ) -> Result<(), Error> {
         if self.stop_record.process().await == Some(identity) {
-            return Ok(());
+            // Unlike a signal, a request to the manager is safe to repeat if it shows no stop in progress.
+            let must_repeat = stays_down
+                && self.stop_record.is_unconfirmed().await
+                && !self.backend.would_signal_again().await?;
+            if !must_repeat {
+                return Ok(());
+            }
         }
         let status = self.refresh_status().await?;
         // The plan failed to extend the timeout, so systemd could kill the database.
@@ -85,7 +91,7 @@ impl ExternalManager {
         self.dependents
             .record(&*self.backend, Some(identity))
             .await?;
-        self.stop_record.write(identity, time_limit).await?;
+        self.stop_record.write_unconfirmed(identity).await?;
         let stop = async {
             match status.auto_restart || is_unguarded {
                 _ if stays_down => self.backend.stop().await,
@@ -106,7 +112,19 @@ impl ExternalManager {
         if result.is_err() {
             // With the record in place, the next attempt would only wait.
             self.stop_record.remove().await?;
+        } else if identity.is_running()
+            && let Err(error) = self.stop_record.write(identity, time_limit).await
+        {
+            tracing::warn!(%error, "failed to record that the stop was requested");
         }
         result
+    }
+
+    /// See `ProcessManager::forget_overdue_stop`.
+    pub(super) async fn remove_overdue_record(&self) -> Result<(), Error> {
+        if self.stop_record.is_unconfirmed().await && self.backend.would_signal_again().await? {
+            return Ok(());
+        }
+        self.stop_record.remove_if_overdue().await
     }
 }

@@ -1,5 +1,8 @@
 //! Records which process was asked to stop. The record survives a daemon restart and prevents a
 //! second signal, which could interrupt the database while it saves its data.
+//!
+//! The record precedes the request, and is confirmed after it. A daemon that dies in between may never
+//! have sent the request, so its successor must not simply wait for the exit.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,6 +22,8 @@ struct Request {
     /// When the stop times out, on the boot-time clock.
     #[serde(default)]
     deadline_ms: u64,
+    #[serde(default)]
+    is_unconfirmed: bool,
 }
 
 impl StopRecord {
@@ -31,6 +36,21 @@ impl StopRecord {
         Some(self.read().await?.process)
     }
 
+    pub(super) async fn is_unconfirmed(&self) -> bool {
+        self.read().await.is_some_and(|it| it.is_unconfirmed)
+    }
+
+    /// Records a request that is about to be sent. It counts as overdue until `write` confirms it.
+    pub(super) async fn write_unconfirmed(&self, process: ProcessIdentity) -> Result<(), Error> {
+        let request = Request {
+            process,
+            deadline_ms: 0,
+            is_unconfirmed: true,
+        };
+        self.store(request).await
+    }
+
+    /// Records a request that has been sent.
     pub(super) async fn write(
         &self,
         process: ProcessIdentity,
@@ -40,7 +60,12 @@ impl StopRecord {
         let request = Request {
             process,
             deadline_ms: boot_clock::now_ms().saturating_add(timeout_ms),
+            is_unconfirmed: false,
         };
+        self.store(request).await
+    }
+
+    async fn store(&self, request: Request) -> Result<(), Error> {
         let path = self.0.clone();
         let written = files::run_blocking(move || json_file::write(&path, &request));
         written.await.map_err(Error::Io)

@@ -181,6 +181,38 @@ async fn only_an_overdue_stop_is_requested_again() {
 }
 
 #[tokio::test]
+async fn stop_that_a_killed_daemon_may_not_have_sent_is_repeated() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    let manager = ExternalManager::new(FakeService::stopped(), path.join("db"), path);
+    let process = ProcessIdentity::from_pid(std::process::id()).unwrap();
+    manager
+        .stop_record
+        .write_unconfirmed(process)
+        .await
+        .unwrap();
+    // The service rejects a request that reaches it.
+    manager
+        .request_stop(process, Duration::MAX, true)
+        .await
+        .unwrap_err();
+
+    // A signal waits until the executor has found the database healthy.
+    manager
+        .stop_record
+        .write_unconfirmed(process)
+        .await
+        .unwrap();
+    manager
+        .request_stop(process, Duration::MAX, false)
+        .await
+        .unwrap();
+    assert!(manager.is_stopping().await);
+    manager.forget_overdue_stop().await.unwrap();
+    assert!(!manager.is_stopping().await);
+}
+
+#[tokio::test]
 async fn rejected_stop_is_requested_again() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();

@@ -381,6 +381,13 @@ impl ServiceBackend for Pm2 {
         Box::pin(self.request("restart"))
     }
 
+    fn would_signal_again(&self) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(async move {
+            let entry: ProcessEntry = self.find_entry(&self.list().await?)?;
+            Ok(entry.pm2_env.status == "stopping")
+        })
+    }
+
     fn relocation(&self) -> Option<Relocation> {
         let (name, home) = (self.name.clone(), self.home.clone());
         Some(Relocation::Pm2 { name, home })
