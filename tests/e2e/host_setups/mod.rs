@@ -8,6 +8,7 @@
 mod advice;
 mod dead_host;
 pub mod host;
+mod interrupted_stop;
 mod mishaps;
 mod power_cuts;
 mod privileges;
