@@ -209,15 +209,10 @@ impl ScenarioRun {
         status: String,
         expected: Expected,
     ) -> Result<ScenarioResult, Error> {
-        let sent_at_plan_end = self.load.sent();
-        let sent_more = async || self.load.sent() > sent_at_plan_end + REQUESTS_BEFORE_AND_AFTER;
-        wait_until(
-            WAIT_TIMEOUT,
-            "the load generator has sent more requests",
-            sent_more,
-        )
-        .await?;
+        self.wait_for_requests(REQUESTS_BEFORE_AND_AFTER).await?;
         let facts = self.follow().await?;
+        // A step may have been recorded since the last request. One of these starts after it.
+        self.wait_for_requests(CONNECTIONS as usize).await?;
         let log = self.load.finish().await;
         self.printer
             .print_now("demo", "load stopped, reading back every write");
@@ -242,6 +237,14 @@ impl ScenarioRun {
         };
         print_summary(&summary::render(&result));
         Ok(result)
+    }
+
+    /// Waits for more than `count` further requests.
+    async fn wait_for_requests(&self, count: usize) -> Result<(), Error> {
+        let before = self.load.sent();
+        let sent_more = async || self.load.sent() > before + count;
+        let description = "the load generator has sent more requests";
+        wait_until(WAIT_TIMEOUT, description, sent_more).await
     }
 
     /// Returns whether the journal records read so far show that the plan has ended.

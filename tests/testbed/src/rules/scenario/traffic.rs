@@ -52,7 +52,12 @@ pub(super) fn load_was_sufficient(scenario: &ScenarioResult) -> Verdict {
         expected.connections_min
     );
     if !covers_plan {
-        detail.push_str("; the load did not cover every step of the plan");
+        let load_us = first
+            .zip(last)
+            .map(|(first, last)| first.start_us..last.end_us);
+        let steps = [scenario.facts.first(), scenario.facts.last()];
+        detail +=
+            &format!("; the load ({load_us:?} µs) did not cover every step of the plan: {steps:?}");
     }
     Verdict {
         name: "load",
