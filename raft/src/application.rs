@@ -85,7 +85,8 @@ impl Payload {
         }
     }
 
-    /// Creates the first application payload of a leader's term.
+    /// Creates the first application payload of a leader's term. Propose it once the leader has
+    /// applied its blank entry.
     pub fn opening(bytes: Vec<u8>) -> Self {
         Self {
             opening: true,

@@ -231,7 +231,7 @@ pub(super) struct AppendTimes {
     /// The last entry of any kind.
     #[serde(rename = "any")]
     pub(super) last_entry: Option<AppendTime>,
-    /// The last entry that is neither a leader's blank entry nor a term's opening entry.
+    /// The last entry that is neither a leader's blank entry nor the latest term's opening entry.
     #[serde(rename = "later")]
     last_regular: Option<AppendTime>,
     /// The last opening entry, which the application proposes at the start of a term.
@@ -266,7 +266,10 @@ impl AppendTimes {
                 self.previous_election = self.last_election.take();
                 &mut self.last_election
             }
-            PayloadRecord::Normal(payload) if payload.opening => &mut self.opening,
+            PayloadRecord::Normal(payload) if payload.opening => {
+                self.prepare_for_opening(record.log_id.index);
+                &mut self.opening
+            }
             PayloadRecord::Normal(_) | PayloadRecord::Membership(_) => &mut self.last_regular,
         };
         for time in [last_of_kind, &mut self.last_entry] {
@@ -278,6 +281,17 @@ impl AppendTimes {
                 boot_id,
                 boottime_ms: now.boottime_ms,
             });
+        }
+    }
+
+    /// Keeps `idle_since` from returning to a time before an outage that has been reported.
+    fn prepare_for_opening(&mut self, index: u64) {
+        // A leader opens its term after it has committed its blank entry, and with it any earlier opening.
+        let election = self.last_election.as_ref().map(|time| time.index);
+        self.last_regular = self.idle_since(election).cloned();
+        // A truncated entry can have a higher index than the opening that follows it.
+        if let Some(regular) = &mut self.last_regular {
+            regular.index = regular.index.min(index.saturating_sub(1));
         }
     }
 
@@ -342,6 +356,7 @@ mod tests {
     use openraft::vote::RaftLeaderId;
     use tempfile::TempDir;
 
+    use super::{AppendTimes, EntryRecord, LogIdRecord, PayloadRecord};
     use crate::application::Payload;
     use crate::fatal::Fatal;
     use crate::store::{ClockReading, HostClock, Identity, Presence, Store};
@@ -383,6 +398,56 @@ mod tests {
         acknowledged.await.unwrap().unwrap();
         let times = store.disk.idle_since().unwrap();
         times.boottime_ms
+    }
+
+    fn record(times: &mut AppendTimes, index: u64, payload: PayloadRecord, now_ms: u64) {
+        let log_id = LogIdRecord {
+            term: 1,
+            leader: 1,
+            index,
+        };
+        let now = ManualClock(Arc::new(now_ms.into())).now();
+        times.record(&EntryRecord { log_id, payload }, &now);
+    }
+
+    fn opening() -> PayloadRecord {
+        PayloadRecord::Normal(Payload::opening(Vec::new()))
+    }
+
+    /// An outage lasts from 1 s to 20 s. Entries 11 and 12 then start a term.
+    fn after_outage(last_index: u64) -> AppendTimes {
+        let mut times = AppendTimes::default();
+        let regular = PayloadRecord::Normal(Payload::new(Vec::new()));
+        record(&mut times, last_index, regular, 1_000);
+        times.forget_after(Some(10));
+        record(&mut times, 11, PayloadRecord::FirstOfTerm, 20_000);
+        record(&mut times, 12, opening(), 20_000);
+        times
+    }
+
+    #[test]
+    fn next_term_does_not_repeat_a_reported_outage() {
+        let mut times = after_outage(10);
+        record(&mut times, 13, PayloadRecord::FirstOfTerm, 21_000);
+        record(&mut times, 14, opening(), 21_000);
+        assert_eq!(times.idle_since(Some(13)).unwrap().boottime_ms, 20_000);
+        times.forget_after(Some(13));
+        assert_eq!(times.idle_since(Some(13)).unwrap().boottime_ms, 20_000);
+    }
+
+    #[test]
+    fn truncated_entry_does_not_repeat_a_reported_outage() {
+        let times = after_outage(15);
+        assert_eq!(times.idle_since(Some(11)).unwrap().boottime_ms, 1_000);
+        assert_eq!(times.idle_since(Some(12)).unwrap().boottime_ms, 20_000);
+    }
+
+    #[test]
+    fn retried_opening_does_not_hide_an_unreported_outage() {
+        let mut times = after_outage(10);
+        record(&mut times, 13, opening(), 22_000);
+        times.forget_after(Some(11));
+        assert_eq!(times.idle_since(Some(11)).unwrap().boottime_ms, 1_000);
     }
 
     #[tokio::test]
