@@ -39,6 +39,23 @@ pub(crate) fn longest_outage_ms(quorum_times: &[AppendTime], now: &ClockReading)
     gaps.max()
 }
 
+/// Chooses the append from which `estimate_wall_ms` measures in `term`.
+///
+/// `OpenTerm` adds an outage to the state before `idle_since` counts that entry. Using both would
+/// add the outage twice.
+pub(crate) fn last_activity(
+    meta: &ClusterMeta,
+    term: u64,
+    idle_since: Option<AppendTime>,
+    last_append: Option<AppendTime>,
+) -> Option<AppendTime> {
+    if meta.term.opened && meta.term.number == term {
+        last_append
+    } else {
+        idle_since
+    }
+}
+
 /// Estimates the cluster's wall time when clock samples from a majority are unavailable: the log's
 /// wall time, plus the time that has certainly passed since.
 ///
@@ -96,6 +113,22 @@ mod tests {
                 idle_ms(&last_append, &clock_reading("b", 400, wall_ms)),
                 400
             );
+        }
+    }
+
+    #[test]
+    fn outage_counts_once_while_the_store_lags_behind_the_state() {
+        // The outage lasted from 1 s to 10 s, when term 2 began.
+        for (number, opened, wall_ms) in
+            [(1, true, 501_000), (2, false, 501_000), (2, true, 510_000)]
+        {
+            let mut meta = ClusterMeta::default();
+            (meta.term.number, meta.term.opened) = (number, opened);
+            meta.clock.wall_ms = wall_ms;
+            let (before, after) = (appended("a", 1_000), appended("a", 10_000));
+            let since = last_activity(&meta, 2, Some(before), Some(after));
+            let now = clock_reading("a", 10_000, 0);
+            assert_eq!(estimate_wall_ms(&meta, since.as_ref(), &now, 0), 510_000);
         }
     }
 

@@ -366,13 +366,9 @@ impl Replica {
         let Some(wall_ms) = wall_ms else {
             // This is read after the state, so it cannot overestimate the state's age.
             let elapsed_ms = millis(self.0.published.last_applied().applied_at.elapsed());
-            // `OpenTerm` adds an outage to the state before `idle_since` counts that entry. Using
-            // both would add the outage twice.
-            let last_activity = if state.head.term.opened && state.head.term.number == term {
-                self.member().last_append()
-            } else {
-                self.member().idle_since()
-            };
+            let member = self.member();
+            let last_activity =
+                clock::last_activity(&state.head, term, member.idle_since(), member.last_append());
             let now = self.0.clock.now();
             return clock::estimate_wall_ms(&state.head, last_activity.as_ref(), &now, elapsed_ms);
         };
