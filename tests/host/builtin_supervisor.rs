@@ -203,13 +203,13 @@ async fn only_an_overdue_stop_is_forgotten() {
     let manager = &host.manager;
     manager.stop(Duration::ZERO, false).await.unwrap_err();
     assert!(manager.is_stopping().await);
-    manager.forget_overdue_stop().await.unwrap();
+    manager.forget_overdue_stop(false).await.unwrap();
     assert!(!manager.is_stopping().await);
 
     let (stopped, ()) = tokio::join!(manager.stop(4 * NODE_TIMEOUT, false), async {
         host.wait_status("the signal is sent again", |status| status.stopping)
             .await;
-        manager.forget_overdue_stop().await.unwrap();
+        manager.forget_overdue_stop(false).await.unwrap();
         assert!(manager.is_stopping().await);
         kill(running.identity.pid);
     });

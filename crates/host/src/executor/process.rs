@@ -36,7 +36,7 @@ impl Executor {
         {
             self.raise_shared(installed).await;
         }
-        self.forget_refused_stop().await;
+        self.forget_refused_stop(stays_down).await;
         self.crashes.begin_restart();
         self.release_restart_guard().await;
         if let Some(protector) = &self.protector {
@@ -64,14 +64,14 @@ impl Executor {
 
     /// Allows another signal if the database is healthy after an earlier stop has timed out, or may
     /// never have been sent. Valkey abandons a stop if it cannot save. An unhealthy database may still be saving.
-    async fn forget_refused_stop(&self) {
+    async fn forget_refused_stop(&self, stays_down: bool) {
         if !self.process.is_stopping().await {
             return;
         }
         let peers = self.link.peers();
         let probe = Box::pin(self.adapter.probe(&peers, HEALTH_TIMEOUT)).await;
         if probe.health.healthy
-            && let Err(error) = self.process.forget_overdue_stop().await
+            && let Err(error) = self.process.forget_overdue_stop(stays_down).await
         {
             tracing::warn!(%error, "failed to clear the earlier stop request");
         }

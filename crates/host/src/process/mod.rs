@@ -116,7 +116,8 @@ pub trait ProcessManager: Send + Sync + 'static {
     fn is_stopping(&self) -> BoxFuture<'_, bool>;
 
     /// Makes the next `stop` signal the process again, unless the earlier stop still has time left.
-    fn forget_overdue_stop(&self) -> BoxFuture<'_, Result<(), Error>>;
+    /// `stays_down` is the argument that the next `stop` will get.
+    fn forget_overdue_stop(&self, stays_down: bool) -> BoxFuture<'_, Result<(), Error>>;
 
     /// Returns an error unless the manager can let the database finish saving its data and then
     /// keep it stopped.

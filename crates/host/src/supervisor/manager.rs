@@ -91,7 +91,7 @@ impl ProcessManager for BuiltinManager {
         Box::pin(async move { self.status().await.is_ok_and(|status| status.stopping) })
     }
 
-    fn forget_overdue_stop(&self) -> BoxFuture<'_, Result<(), Error>> {
+    fn forget_overdue_stop(&self, _stays_down: bool) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.call(&Request::ForgetStop, STATUS_TIMEOUT)
                 .await

@@ -173,8 +173,8 @@ impl ProcessManager for ExternalManager {
         })
     }
 
-    fn forget_overdue_stop(&self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(self.remove_overdue_record())
+    fn forget_overdue_stop(&self, stays_down: bool) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(self.remove_overdue_record(stays_down))
     }
 
     fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, Error>> {

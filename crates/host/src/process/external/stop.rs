@@ -4,9 +4,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
+use super::stop_record::StopKind;
 use super::{EXIT_POLL_INTERVAL, ExternalManager};
 use crate::process::systemd::stop_guard::StopGuard;
-use crate::process::{Error, ProcessIdentity, ProcessManager as _, StopMethod, subprocess};
+use crate::process::{
+    Error, ProcessIdentity, ProcessManager as _, StopMethod, StopSignal, subprocess,
+};
 use crate::storage::files::io_context;
 
 impl ExternalManager {
@@ -61,7 +64,7 @@ impl ExternalManager {
                 self.backend.name(),
                 format!("hook stop failed: {error}"),
             )),
-            _ => self.stop_record.write(identity, time_limit).await,
+            _ => self.stop_record.write(identity, time_limit, None).await,
         }
     }
 
@@ -73,10 +76,11 @@ impl ExternalManager {
         time_limit: Duration,
         stays_down: bool,
     ) -> Result<(), Error> {
-        if self.stop_record.process().await == Some(identity) {
+        let is_recorded = self.stop_record.process().await == Some(identity);
+        if is_recorded {
             // Unlike a signal, a request to the manager is safe to repeat if it shows no stop in progress.
             let must_repeat = stays_down
-                && self.stop_record.is_unconfirmed().await
+                && self.stop_record.unconfirmed().await == Some(StopKind::StayDown)
                 && !self.backend.would_signal_again().await?;
             if !must_repeat {
                 return Ok(());
@@ -91,9 +95,16 @@ impl ExternalManager {
         self.dependents
             .record(&*self.backend, Some(identity))
             .await?;
-        self.stop_record.write_unconfirmed(identity).await?;
+        let can_signal = status.auto_restart || is_unguarded;
+        // A second SIGINT makes Valkey exit without saving, so only SIGTERM is repeated on a doubt.
+        let is_repeatable =
+            stays_down || !can_signal || self.stop_method.signal == StopSignal::Terminate;
+        let unconfirmed = is_repeatable.then_some(StopKind::new(stays_down));
+        self.stop_record
+            .write(identity, time_limit, unconfirmed)
+            .await?;
         let stop = async {
-            match status.auto_restart || is_unguarded {
+            match can_signal {
                 _ if stays_down => self.backend.stop().await,
                 _ if self.restart_changed(&status).await? => Ok(()),
                 true => identity
@@ -101,6 +112,8 @@ impl ExternalManager {
                     .map_err(|error| {
                         Error::Io(io_context("signal", "the database".as_ref())(error))
                     }),
+                // An earlier request has completed, so this one would restart the next process.
+                false if !identity.is_running() => Ok(()),
                 false => match self.backend.restart().await {
                     // The command can time out just before the process exits. `start` checks the rest.
                     Err(_) if !identity.is_running() => Ok(()),
@@ -110,10 +123,13 @@ impl ExternalManager {
         };
         let result = stop.await;
         if result.is_err() {
-            // With the record in place, the next attempt would only wait.
-            self.stop_record.remove().await?;
+            // With the record in place, the next attempt would only wait. An earlier request
+            // keeps its record, because it may have been sent.
+            if !is_recorded {
+                self.stop_record.remove().await?;
+            }
         } else if identity.is_running()
-            && let Err(error) = self.stop_record.write(identity, time_limit).await
+            && let Err(error) = self.stop_record.write(identity, time_limit, None).await
         {
             tracing::warn!(%error, "failed to record that the stop was requested");
         }
@@ -121,10 +137,11 @@ impl ExternalManager {
     }
 
     /// See `ProcessManager::forget_overdue_stop`.
-    pub(super) async fn remove_overdue_record(&self) -> Result<(), Error> {
-        if self.stop_record.is_unconfirmed().await && self.backend.would_signal_again().await? {
-            return Ok(());
+    pub(super) async fn remove_overdue_record(&self, stays_down: bool) -> Result<(), Error> {
+        match self.stop_record.unconfirmed().await {
+            Some(_) if self.backend.would_signal_again().await? => Ok(()),
+            Some(kind) if kind == StopKind::new(stays_down) => self.stop_record.remove().await,
+            _ => self.stop_record.remove_if_overdue().await,
         }
-        self.stop_record.remove_if_overdue().await
     }
 }

@@ -22,8 +22,27 @@ struct Request {
     /// When the stop times out, on the boot-time clock.
     #[serde(default)]
     deadline_ms: u64,
-    #[serde(default)]
-    is_unconfirmed: bool,
+    /// Set until the request is known to have been sent.
+    unconfirmed: Option<StopKind>,
+}
+
+/// What follows the exit. The two kinds can reach the database as different signals, so one never
+/// repeats the other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum StopKind {
+    StayDown,
+    Restart,
+}
+
+impl StopKind {
+    pub(super) const fn new(stays_down: bool) -> Self {
+        if stays_down {
+            Self::StayDown
+        } else {
+            Self::Restart
+        }
+    }
 }
 
 impl StopRecord {
@@ -36,36 +55,23 @@ impl StopRecord {
         Some(self.read().await?.process)
     }
 
-    pub(super) async fn is_unconfirmed(&self) -> bool {
-        self.read().await.is_some_and(|it| it.is_unconfirmed)
+    pub(super) async fn unconfirmed(&self) -> Option<StopKind> {
+        self.read().await?.unconfirmed
     }
 
-    /// Records a request that is about to be sent. It counts as overdue until `write` confirms it.
-    pub(super) async fn write_unconfirmed(&self, process: ProcessIdentity) -> Result<(), Error> {
-        let request = Request {
-            process,
-            deadline_ms: 0,
-            is_unconfirmed: true,
-        };
-        self.store(request).await
-    }
-
-    /// Records a request that has been sent.
+    /// Records a request. Released builds ignore `unconfirmed`, and wait for the timeout.
     pub(super) async fn write(
         &self,
         process: ProcessIdentity,
         timeout: Duration,
+        unconfirmed: Option<StopKind>,
     ) -> Result<(), Error> {
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         let request = Request {
             process,
             deadline_ms: boot_clock::now_ms().saturating_add(timeout_ms),
-            is_unconfirmed: false,
+            unconfirmed,
         };
-        self.store(request).await
-    }
-
-    async fn store(&self, request: Request) -> Result<(), Error> {
         let path = self.0.clone();
         let written = files::run_blocking(move || json_file::write(&path, &request));
         written.await.map_err(Error::Io)
@@ -102,7 +108,7 @@ mod tests {
         let process = ProcessIdentity::from_pid(std::process::id()).unwrap();
         json_file::write(&record.0, &process).unwrap();
         assert_eq!(record.process().await, Some(process));
-        record.write(process, Duration::MAX).await.unwrap();
+        record.write(process, Duration::MAX, None).await.unwrap();
         let bare = json_file::read::<ProcessIdentity>(&record.0).unwrap();
         assert_eq!(bare, Some(process));
     }

@@ -6,6 +6,7 @@ use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
 use super::commands::COMMAND_TIMEOUT;
+use super::stop_record::StopKind;
 use super::*;
 use crate::process::own_process::passed_in_own_process;
 use crate::process::start_attempt::AUTO_RESTART_TIMEOUT;
@@ -171,9 +172,13 @@ async fn only_an_overdue_stop_is_requested_again() {
     let manager = ExternalManager::new(FakeService::stopped(), path.join("db"), path);
     let process = ProcessIdentity::from_pid(std::process::id()).unwrap();
     for (limit, is_repeated) in [(Duration::MAX, false), (Duration::ZERO, true)] {
-        manager.stop_record.write(process, limit).await.unwrap();
+        manager
+            .stop_record
+            .write(process, limit, None)
+            .await
+            .unwrap();
         assert!(manager.is_stopping().await);
-        manager.forget_overdue_stop().await.unwrap();
+        manager.forget_overdue_stop(true).await.unwrap();
         // The service rejects a request that reaches it.
         let result = manager.request_stop(process, limit, true).await;
         assert_eq!(result.is_err(), is_repeated);
@@ -186,29 +191,26 @@ async fn stop_that_a_killed_daemon_may_not_have_sent_is_repeated() {
     let path = directory.path();
     let manager = ExternalManager::new(FakeService::stopped(), path.join("db"), path);
     let process = ProcessIdentity::from_pid(std::process::id()).unwrap();
-    manager
-        .stop_record
-        .write_unconfirmed(process)
-        .await
-        .unwrap();
-    // The service rejects a request that reaches it.
-    manager
-        .request_stop(process, Duration::MAX, true)
-        .await
-        .unwrap_err();
+    let record = |kind| {
+        manager
+            .stop_record
+            .write(process, Duration::MAX, Some(kind))
+    };
+    let request = |stays_down| manager.request_stop(process, Duration::MAX, stays_down);
+    record(StopKind::StayDown).await.unwrap();
+    // The service rejects a request that reaches it. The first one may still have been sent.
+    request(true).await.unwrap_err();
+    assert!(manager.is_stopping().await);
+
+    // The manager is not asked to stop a database that may have had a signal.
+    record(StopKind::Restart).await.unwrap();
+    manager.forget_overdue_stop(true).await.unwrap();
+    request(true).await.unwrap();
 
     // A signal waits until the executor has found the database healthy.
-    manager
-        .stop_record
-        .write_unconfirmed(process)
-        .await
-        .unwrap();
-    manager
-        .request_stop(process, Duration::MAX, false)
-        .await
-        .unwrap();
+    request(false).await.unwrap();
     assert!(manager.is_stopping().await);
-    manager.forget_overdue_stop().await.unwrap();
+    manager.forget_overdue_stop(false).await.unwrap();
     assert!(!manager.is_stopping().await);
 }
 
