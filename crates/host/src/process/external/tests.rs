@@ -12,6 +12,15 @@ use crate::process::own_process::passed_in_own_process;
 use crate::process::start_attempt::AUTO_RESTART_TIMEOUT;
 use crate::process::{CommandBackend, StopSignal};
 
+fn signalling_manager(method: StopMethod, directory: &Path) -> ExternalManager {
+    let backend = CommandBackend {
+        start: Vec::new(),
+        status: vec!["true".to_owned()],
+        port: 1,
+    };
+    ExternalManager::new(backend, directory.join("database"), directory).with_stop_method(method)
+}
+
 /// Stops a process whose PID is in `NODE`, and returns the signal that ended it.
 async fn stop_with(signal: StopSignal, command: &[&str]) -> Result<Option<i32>, Error> {
     let directory = tempfile::tempdir().unwrap();
@@ -21,19 +30,12 @@ async fn stop_with(signal: StopSignal, command: &[&str]) -> Result<Option<i32>, 
         .spawn()
         .unwrap();
     let pid = child.id().unwrap();
-    let backend = CommandBackend {
-        start: Vec::new(),
-        status: vec!["true".to_owned()],
-        port: 1,
-    };
     let method = StopMethod {
         signal,
         command: command.iter().map(ToString::to_string).collect(),
         node: pid.to_string(),
     };
-    let manager =
-        ExternalManager::new(backend, directory.path().join("database"), directory.path())
-            .with_stop_method(method);
+    let manager = signalling_manager(method, directory.path());
     manager.cache().identity = ProcessIdentity::from_pid(pid);
     manager.stop(Duration::from_secs(50), false).await?;
     Ok(child.wait().await.unwrap().signal())
@@ -212,6 +214,37 @@ async fn stop_that_a_killed_daemon_may_not_have_sent_is_repeated() {
     assert!(manager.is_stopping().await);
     manager.forget_overdue_stop(false).await.unwrap();
     assert!(!manager.is_stopping().await);
+}
+
+#[tokio::test]
+async fn only_sigterm_is_repeated_before_the_timeout() {
+    // The stop of a process that has exited is never confirmed, like that of a killed daemon.
+    let mut child = Command::new("sleep").arg("60").spawn().unwrap();
+    let process = ProcessIdentity::from_pid(child.id().unwrap()).unwrap();
+    child.kill().await.unwrap();
+    for (signal, is_repeated) in [
+        (StopSignal::Terminate, true),
+        (StopSignal::Interrupt, false),
+        (StopSignal::Quit, false),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let method = StopMethod {
+            signal,
+            ..StopMethod::default()
+        };
+        let manager = signalling_manager(method, directory.path());
+        manager
+            .request_stop(process, Duration::MAX, false)
+            .await
+            .unwrap();
+        assert_eq!(manager.stop_record.process().await, Some(process));
+        manager.forget_overdue_stop(false).await.unwrap();
+        assert_eq!(
+            manager.stop_record.process().await.is_none(),
+            is_repeated,
+            "{signal:?}"
+        );
+    }
 }
 
 #[tokio::test]
