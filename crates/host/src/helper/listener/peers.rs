@@ -25,6 +25,8 @@ use super::{Listener, POLL_INTERVAL, Settings};
 
 /// The Aegis database accepts request bodies of up to 10 MB.
 const BODY_MAX: usize = 10 << 20;
+/// A health check rarely has a body, and waits in memory.
+const HEALTH_BODY_MAX: usize = 16 << 10;
 const CONNECTION_TIMEOUT: Duration = Duration::from_millis(CLIENT_WAIT.0 + 30_000);
 const BACKLOG: u32 = 1024;
 
@@ -90,9 +92,15 @@ async fn respond(
     let is_probe = path == "/health" || path.starts_with("/api/v1/cluster/");
     let agent = request.headers().get(header::USER_AGENT);
     let is_daemon = agent.is_some_and(|it| it.as_bytes().starts_with(b"aegis-updates/"));
-    // Unlike a closed connection, a 503 makes `curl --retry` try again.
-    if path == "/health" && !is_daemon && !waiting::await_port(listener, connection).await {
-        return Ok(reply(unavailable));
+    if path == "/health" && !is_daemon {
+        let (parts, body) = request.into_parts();
+        let Ok(body) = to_bytes(body, HEALTH_BODY_MAX).await else {
+            return Ok(reply(StatusCode::PAYLOAD_TOO_LARGE));
+        };
+        let request = Request::from_parts(parts, body);
+        let response = waiting::check_health(listener, connection, request).await;
+        // Unlike a closed connection, a 503 makes `curl --retry` try again.
+        return Ok(response.unwrap_or_else(|| reply(unavailable)));
     }
     // If the database stays down, a read fails at once, because a proxy can repeat it elsewhere.
     if is_probe || (is_read && !listener.state.lock().await.rules.makes_clients_wait()) {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use aegis_updates_core::data::fence::{CLIENT_WAIT, Mode};
 use axum::body::{Body, Bytes, HttpBody};
+use axum::http::{Request, Response};
 use futures_util::StreamExt;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::sync::{MutexGuard, Semaphore};
@@ -110,17 +111,40 @@ async fn await_turn(
     None
 }
 
-/// Makes a health check wait until the port is open, and returns whether it is. Aegis's own clients
-/// send one for each new connection, and a unit may send one to complete its start.
-pub async fn await_port(listener: &Listener, connection: Connection) -> bool {
-    let (arrived, slot) = (Instant::now(), listener.waiting_slots.try_acquire());
-    while !listener.upstream.is_listening().await {
-        if slot.is_err() || !connection.is_open() || !may_wait(listener, arrived).await {
-            return false;
-        }
-        sleep(CHECK_INTERVAL).await;
+/// Repeats a health check until the database responds, or returns `None` once it may wait no longer.
+/// Aegis's own clients send one for each new connection, and a unit may send one to complete its start.
+///
+/// It passes the fence, so the database can close its port or exit with the check under way.
+pub async fn check_health(
+    listener: &Listener,
+    connection: Connection,
+    request: Request<Bytes>,
+) -> Option<Response<Body>> {
+    let arrived = Instant::now();
+    if let Some(response) = try_check(listener, &request).await {
+        return Some(response);
     }
-    true
+    let _slot = listener.waiting_slots.try_acquire().ok()?;
+    while connection.is_open() && may_wait(listener, arrived).await {
+        sleep(CHECK_INTERVAL).await;
+        if let Some(response) = try_check(listener, &request).await {
+            return Some(response);
+        }
+    }
+    // The database may have started, and the fence ended, since.
+    try_check(listener, &request).await
+}
+
+async fn try_check(listener: &Listener, request: &Request<Bytes>) -> Option<Response<Body>> {
+    // Unlike `send`, this times out if a firewall drops the connection.
+    if !listener.upstream.is_listening().await {
+        return None;
+    }
+    listener
+        .upstream
+        .send(request.clone().map(Body::from))
+        .await
+        .ok()
 }
 
 async fn may_wait(listener: &Listener, arrived: Instant) -> bool {

@@ -41,7 +41,10 @@ fn as_peer(settings: &mut Settings, address: IpAddr) {
 
 /// Sends a request with a body of `size` bytes, and returns the response's status.
 async fn call(database: SocketAddr, request: &str, size: usize) -> io::Result<String> {
-    let mut stream = TcpStream::connect(database).await?;
+    call_on(TcpStream::connect(database).await?, request, size).await
+}
+
+async fn call_on(mut stream: TcpStream, request: &str, size: usize) -> io::Result<String> {
     let body = "x".repeat(size);
     let text = format!("{request} HTTP/1.1\r\ncontent-length: {size}\r\n\r\n{body}");
     stream.write_all(text.as_bytes()).await?;
@@ -211,11 +214,50 @@ fn health_check_waits_until_the_port_is_open() {
             }
             let check = tokio::spawn(call(settings.database, "GET /health", 0));
             sleep(Duration::from_millis(300)).await;
-            let socket = TcpListener::bind(settings.database).await.unwrap();
-            tokio::spawn(
-                axum::serve(socket, Router::new().route("/health", get(async || {}))).into_future(),
-            );
+            serve_health(settings.database).await;
             assert_eq!(check.await.unwrap().unwrap(), "200");
         }
     });
+}
+
+#[test]
+#[ignore = "needs root and nft: cargo xtask test --real"]
+fn health_check_that_crosses_the_stop_waits_for_the_start() {
+    isolate(async {
+        for (port, is_held, does_start) in
+            [(9090, true, true), (9091, false, true), (9092, true, false)]
+        {
+            let settings = local_peer(port);
+            let node = Fixture::start(&settings).await;
+            if is_held {
+                node.hold().await;
+            }
+            let diverted = TcpStream::connect(settings.database).await.unwrap();
+            let check = tokio::spawn(call_on(diverted, "GET /health?mine", 0));
+            // This database exits with the check unanswered. The listener also connects for itself.
+            let stopping = TcpListener::bind(settings.database).await.unwrap();
+            let mut head = [0; 16];
+            while head != *b"GET /health?mine" {
+                let accepted = timeout(RESPONSE_TIMEOUT, stopping.accept()).await.unwrap();
+                let _ = accepted.unwrap().0.read_exact(&mut head).await;
+            }
+            drop(stopping);
+            sleep(Duration::from_millis(200)).await;
+            let expected = if does_start {
+                serve_health(settings.database).await;
+                "200"
+            } else {
+                node.control.set_given_up(true);
+                "503"
+            };
+            let status = timeout(RESPONSE_TIMEOUT, check).await.unwrap();
+            assert_eq!(status.unwrap().unwrap(), expected, "{port}");
+        }
+    });
+}
+
+async fn serve_health(database: SocketAddr) {
+    let socket = TcpListener::bind(database).await.unwrap();
+    let routes = Router::new().route("/health", get(async || {}));
+    tokio::spawn(axum::serve(socket, routes).into_future());
 }
