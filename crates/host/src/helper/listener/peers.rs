@@ -10,18 +10,21 @@ use aegis_updates_core::data::fence::{CLIENT_WAIT, Facts, Mode, Order, next_mode
 use axum::body::{Body, Bytes, to_bytes};
 use axum::http::{Method, Request, Response, StatusCode, header};
 use axum::response::IntoResponse;
+use futures_util::FutureExt;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
 use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 
+use super::clients::REQUEST_GRACE;
 use super::upstream::{Delivery, NoResponse, QUERY_PATH, REPLICATED_HEADER, own_socket};
 use super::waiting::{self, Connection};
-use super::{Listener, POLL_INTERVAL, Settings};
+use super::{Control, Listener, POLL_INTERVAL, RETRY_PAUSE, Settings};
 
 /// The Aegis database accepts request bodies of up to 10 MB.
 const BODY_MAX: usize = 10 << 20;
@@ -74,11 +77,32 @@ async fn serve(stream: TcpStream, listener: Arc<Listener>) {
     let (Ok(local), Ok(remote)) = (stream.local_addr(), stream.peer_addr()) else {
         return;
     };
-    let service = service_fn(|request| respond(&listener, Connection { local, remote }, request));
+    let responded = Notify::new();
+    let service = service_fn(|request| {
+        respond(&listener, Connection { local, remote }, request)
+            .inspect(|_| responded.notify_one())
+    });
     let connection = http1::Builder::new()
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service);
-    let _ = connection.await;
+    tokio::select! {
+        _ = connection => {}
+        () = responded.notified().then(|()| await_end_of_grace(&listener.control)) => {}
+    }
+}
+
+/// Returns when a hold must cut a response, because Aegis does not exit while it streams one. The
+/// files also show the hold of a listener that has replaced this one.
+async fn await_end_of_grace(control: &Control) {
+    loop {
+        sleep(RETRY_PAUSE).await;
+        if control.shuts_clients_out() {
+            sleep(REQUEST_GRACE).await;
+            if control.shuts_clients_out() {
+                return;
+            }
+        }
+    }
 }
 
 async fn respond(

@@ -261,3 +261,35 @@ async fn serve_health(database: SocketAddr) {
     let routes = Router::new().route("/health", get(async || {}));
     tokio::spawn(axum::serve(socket, routes).into_future());
 }
+
+#[test]
+#[ignore = "needs root and nft: cargo xtask test --real"]
+fn forwarded_stream_is_cut_so_that_the_database_can_exit() {
+    isolate(async {
+        let (settings, stop) = (local_peer(9090), CancellationToken::new());
+        let endless =
+            async || Body::from_stream(futures_util::stream::pending::<io::Result<Bytes>>());
+        let routes = Router::new()
+            .route("/", get(endless))
+            .route("/health", get(async || {}));
+        let socket = TcpListener::bind(settings.database).await.unwrap();
+        let server =
+            axum::serve(socket, routes).with_graceful_shutdown(stop.clone().cancelled_owned());
+        let server = tokio::spawn(server.into_future());
+        let node = Fixture::start(&settings).await;
+        node.hold().await;
+        let mut subscriber = TcpStream::connect(settings.database).await.unwrap();
+        subscriber
+            .write_all(b"GET / HTTP/1.1\r\n\r\n")
+            .await
+            .unwrap();
+        node.control.release().unwrap();
+        let mut head = [0; 12];
+        subscriber.read_exact(&mut head).await.unwrap();
+        assert_eq!(&head, b"HTTP/1.1 200");
+
+        node.hold().await;
+        stop.cancel();
+        until(|| node.control.hold().is_ok() && server.is_finished()).await;
+    });
+}
