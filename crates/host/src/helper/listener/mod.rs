@@ -190,6 +190,7 @@ async fn listen(settings: Settings, control: &Control, connections: TaskTracker)
         _ = nft.wait() => bail!("nft exited, which removed its rules"),
     }
     let _ = nft.kill().await;
+    listener.upstream.retire();
     Ok(control.set_marker(None)?)
 }
 

@@ -33,6 +33,8 @@ pub(crate) struct Upstream {
     database: SocketAddr,
     /// Connections come from `fence_source`, so that they are not cut with those of clients.
     is_fenced: AtomicBool,
+    /// The listener's rules are gone, and any rules are those of the next listener.
+    is_retired: AtomicBool,
     /// How often a replay has met the rate limit. It wraps around.
     rate_limits: AtomicU8,
 }
@@ -60,6 +62,7 @@ impl Upstream {
         Self {
             database: settings.database,
             is_fenced: AtomicBool::new(settings.refuses_clients),
+            is_retired: AtomicBool::new(false),
             rate_limits: AtomicU8::new(0),
         }
     }
@@ -70,6 +73,11 @@ impl Upstream {
 
     pub(crate) fn set_fenced(&self, is_fenced: bool) {
         self.is_fenced.store(is_fenced, Ordering::Relaxed);
+    }
+
+    /// Makes further connections those of an ordinary client, which the next fence keeps out.
+    pub(crate) fn retire(&self) {
+        self.is_retired.store(true, Ordering::Relaxed);
     }
 
     pub(crate) async fn accepts_usual_source(&self) -> bool {
@@ -168,6 +176,9 @@ impl Upstream {
     }
 
     async fn connect(&self, source: IpAddr) -> io::Result<TcpStream> {
+        if self.is_retired.load(Ordering::Relaxed) {
+            return TcpStream::connect(self.database).await;
+        }
         let socket = own_socket(self.database.ip())?;
         if self.is_fenced() {
             socket.bind((source, 0).into())?;

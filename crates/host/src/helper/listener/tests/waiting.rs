@@ -293,3 +293,26 @@ fn forwarded_stream_is_cut_so_that_the_database_can_exit() {
         until(|| node.control.hold().is_ok() && server.is_finished()).await;
     });
 }
+
+#[test]
+#[ignore = "needs root and nft: cargo xtask test --real"]
+fn connection_to_an_ended_listener_does_not_pass_the_next_fence() {
+    isolate(async {
+        let (first, database, received) = held("127.0.0.1", as_peer).await;
+        let spare = TcpStream::connect(database).await.unwrap();
+        // A response to a later connection shows that the listener has accepted this one.
+        call(database, "GET /health", 0).await.unwrap();
+        first.control.release().unwrap();
+        first.control.set_wanted(false).unwrap();
+        until(|| !first.control.is_running()).await;
+
+        let second = Fixture::start(&local_peer(database.port())).await;
+        second.hold().await;
+        let write = tokio::spawn(call_on(spare, "POST /", 1));
+        sleep(Duration::from_millis(500)).await;
+        assert!(received.lock().unwrap().is_empty());
+        second.control.release().unwrap();
+        assert_eq!(write.await.unwrap().unwrap(), "200");
+        assert_eq!(*received.lock().unwrap(), [1]);
+    });
+}
