@@ -67,7 +67,7 @@ impl Links {
                     links: links.clone(),
                     to: to.clone(),
                     from: Arc::default(),
-                    peer: from,
+                    ports: [from.port(), address.port()],
                 };
                 relays.spawn(link.relay(stream, upstream));
                 while relays.try_join_next().is_some() {}
@@ -114,8 +114,8 @@ struct Link {
     to: String,
     /// The node that opened the connection, once it is identified.
     from: Arc<OnceCell<String>>,
-    /// The source address of the connection.
-    peer: SocketAddr,
+    /// The source and destination ports of the connection.
+    ports: [u16; 2],
 }
 
 impl Link {
@@ -178,8 +178,8 @@ impl Link {
     /// reading the socket table is slow on a busy machine and must not stall other links.
     async fn sender(&self) -> Option<&String> {
         let find = async || {
-            let (port, pids) = (self.peer.port(), self.links.rules().pids.clone());
-            let owner_node = spawn_blocking(move || owner(port, &pids)).await;
+            let (ports, pids) = (self.ports, self.links.rules().pids.clone());
+            let owner_node = spawn_blocking(move || owner(ports, &pids)).await;
             owner_node.ok().flatten().ok_or(())
         };
         self.from.get_or_try_init(find).await.ok()
@@ -201,16 +201,18 @@ impl Link {
     }
 }
 
-/// Returns the node whose daemon owns the socket with this local port.
-fn owner(port: u16, pids: &BTreeMap<String, u32>) -> Option<String> {
+/// Returns the node whose daemon owns the socket with these local and remote ports. Connections to
+/// different destinations can share a local port.
+fn owner(ports: [u16; 2], pids: &BTreeMap<String, u32>) -> Option<String> {
     let table = fs::read_to_string("/proc/net/tcp").ok()?;
     let inode = table.lines().skip(1).find_map(|line| {
-        // Field 1 is the local address as `IP:PORT` in hexadecimal, and field 9 is the socket's
-        // inode.
+        // Fields 1 and 2 are the local and remote addresses as `IP:PORT` in hexadecimal, and field 9
+        // is the socket's inode.
         let mut fields = line.split_ascii_whitespace();
-        let (_, local) = fields.nth(1)?.rsplit_once(':')?;
-        let inode = fields.nth(7)?;
-        (u16::from_str_radix(local, 16) == Ok(port) && inode != "0").then(|| inode.to_owned())
+        let port = |address: &str| u16::from_str_radix(address.rsplit_once(':')?.1, 16).ok();
+        let found = [port(fields.nth(1)?)?, port(fields.next()?)?];
+        let inode = fields.nth(6)?;
+        (found == ports && inode != "0").then(|| inode.to_owned())
     })?;
     let name = format!("socket:[{inode}]");
     let has_socket = |pid: &u32| {
@@ -234,6 +236,14 @@ async fn one_way_cut_blocks_one_direction_until_healed() {
     links.set_pids(BTreeMap::from([("a".to_owned(), std::process::id())]));
     let mut client = TcpStream::connect(proxy.address).await.unwrap();
     let (mut server, _) = upstream.accept().await.unwrap();
+    // Another process has a socket with the client's port, which the kernel lists first.
+    let other = TcpListener::bind(("127.0.0.77", client.local_addr().unwrap().port())).unwrap();
+    let _other_process = tokio::process::Command::new("sleep")
+        .arg("60")
+        .stdin(std::os::fd::OwnedFd::from(other))
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
     let mut byte = [0];
     links.cut([("a".to_owned(), "b".to_owned())]);
     server.write_all(b"x").await.unwrap();
