@@ -36,15 +36,15 @@ use serde_json::{Map, Value, json};
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/encodings.json");
 const ME: MemberId = MemberId(1);
 /// The newest cluster version that a release supports.
-const RELEASED_VERSION: Cluster = Cluster(5);
+const RELEASED_VERSION: Cluster = Cluster(6);
 /// The stored names of that release's commands. Extend this list only when you record a release.
 const RELEASED_COMMANDS: &str = "
     AbortSnapshot AcceptPermit AcknowledgeLoss AdvanceAuthority AdvanceEpoch ApprovePlan
     ApproveSnapshot ArmNode CancelPlan ChangeSettings ClearDrift CloseMembership CreatePlan
     CreateToken DropScope EditPlan ExecutePlan FailHandoff FailNode FormCluster GiveUpNode Grant
-    HoldRolls InheritNode InvalidateCache JoinCluster KeepMetadata KeepNotified KeepScope KeepUpload LabelNode
-    LeaveRevoked LiftQuarantine LoseQuorum MarkNodeDown MarkNodeUp MoveNode NoteBackup NoteCutOff
-    Observe OpenMembership OpenTerm OverrideGate PausePlan ProposeSnapshot PruneJournal
+    HoldRolls InheritNode InvalidateCache JoinCluster KeepMetadata KeepNotified KeepScope KeepUpload
+    LabelNode LeaveRevoked LiftQuarantine LoseQuorum MarkNodeDown MarkNodeUp MoveNode NoteBackup
+    NoteCutOff Observe OpenMembership OpenTerm OverrideGate PausePlan ProposeSnapshot PruneJournal
     PublishPolicy QuarantineRelease RaiseVersion RecordNoReturn RecoverCluster ReleaseHold
     ReleaseSlot ReplaceAdmin ReplaceAuthority RestoreBackups RestoreRecords ResumePlan RetryNode
     RevertNode RevokeToken RollBackPlan RollNewest RotateToken ScheduleRolls SkipNode Tick
@@ -292,6 +292,13 @@ fn version_5_values_keep_their_encoding() {
         "expired_metadata": [80_000],
     });
     assert_round_trip::<ClusterMeta>(&head);
+}
+
+/// A fixture's log may be compacted past the replacement, and the report needs firewall rules.
+#[test]
+fn version_6_values_keep_their_encoding() {
+    assert_round_trip::<Command>(&json!({ "InheritNode": { "old": "a", "new": "b" } }));
+    assert_round_trip::<Report>(&json!("SteppedAside"));
 }
 
 fn assert_round_trip<T: Serialize + DeserializeOwned>(stored: &Value) {

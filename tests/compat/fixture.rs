@@ -25,6 +25,8 @@ pub const VERSION_3: &str = "9b674a50";
 pub const VERSION_4: &str = "5f6b0fe0";
 /// The commit of the release that wrote storage format 2 at cluster version 5.
 pub const VERSION_5: &str = "72ad7d90";
+/// The commit of the release that wrote storage format 2 at cluster version 6.
+pub const VERSION_6: &str = "033b9599";
 pub const MANIFEST: &str = "manifest.json";
 /// A plan that was never executed. It is pending in `Scene::InProgress`, and cancelled in the other
 /// scenes.
@@ -33,6 +35,8 @@ pub const PENDING_PLAN: &str = "p-5";
 pub const SPARE_PLAN: &str = "p-6";
 /// A cancelled plan that sets `--drain-timeout` to its default value. From cluster version 5.
 pub const KEPT_WAIT_PLAN: &str = "p-7";
+/// A scope of `db2`, `db3` and the removed `SPARE`. From cluster version 6.
+pub const SPARE_SCOPE: &str = "spares";
 pub const JOURNAL: &str = "/journal?limit=1000";
 /// The API routes whose responses a fixture keeps from the build that recorded it, if that build
 /// has the route.

@@ -7,6 +7,7 @@
 mod cluster;
 mod encodings;
 mod fixture;
+mod host_files;
 mod interrupted_migration;
 mod live_migration;
 mod newer_format;

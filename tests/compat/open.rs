@@ -1,7 +1,7 @@
 //! Starts the current build on each fixture. Each test checks that the API still reports the
 //! recorded contents, and finishes the plan that was active.
 //!
-//! `FORMAT_1`, `FORMAT_2` and `VERSION_2` to `VERSION_5` select the release by its storage format or
+//! `FORMAT_1`, `FORMAT_2` and `VERSION_2` to `VERSION_6` select the release by its storage format or
 //! cluster version, and `Scene` selects the status of the active plan.
 
 use std::fs;
@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, NEWEST_VERSION, NODES, SPARE};
 use crate::fixture::{
-    self, FORMAT_1, FORMAT_2, JOURNAL, KEPT_WAIT_PLAN, Manifest, PENDING_PLAN, SPARE_PLAN, Scene,
-    VERSION_2, VERSION_3, VERSION_4, VERSION_5,
+    self, FORMAT_1, FORMAT_2, JOURNAL, KEPT_WAIT_PLAN, Manifest, PENDING_PLAN, SPARE_PLAN,
+    SPARE_SCOPE, Scene, VERSION_2, VERSION_3, VERSION_4, VERSION_5, VERSION_6,
 };
 use crate::scenario::{self, NEW_VERSION, OLD_VERSION};
 
@@ -236,11 +236,45 @@ async fn version_5_export_verifies_and_backup_restores() {
     assert_policies_are_kept(&cluster, "db1").await;
 }
 
-/// Reads the store directly, because the API does not report every stored field.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs libfaketime: cargo xtask test --real"]
-async fn version_5_rows_keep_every_field() {
-    let (cluster, _) = fixture::unpack(VERSION_5, Scene::Paused).await;
+async fn version_6_paused_roll_resumes() {
+    let (cluster, manifest) = open(VERSION_6, Scene::Paused).await;
+    let nodes = cluster.get("db1", "/nodes").await.to_string();
+    assert!(nodes.contains("rack=inherited"), "{nodes}");
+    assert_eq!(spare_scope(&cluster).await["removed_nodes"], json!([SPARE]));
+    resume(&cluster, &manifest).await;
+    assert_eq!(cluster.get("db1", "/cluster").await["version"], 6);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
+async fn version_6_rollback_completes_and_replaced_node_returns_to_its_scope() {
+    let (mut cluster, manifest) = open(VERSION_6, Scene::RollingBack).await;
+    roll_back(&cluster, &manifest).await;
+    rejoin_and_roll_back_spare(&mut cluster).await;
+    let scope = spare_scope(&cluster).await;
+    assert_eq!(scope["nodes"], json!([SPARE, "db2", "db3"]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
+async fn version_6_export_verifies_and_backup_restores() {
+    let cluster = verify_export_and_restore_backup(VERSION_6).await;
+    assert_policies_are_kept(&cluster, "db1").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
+async fn version_5_and_6_rows_keep_every_field() {
+    for commit in [VERSION_5, VERSION_6] {
+        assert_rows_keep_every_field(commit).await;
+    }
+}
+
+/// Reads the store directly, because the API does not report every stored field.
+async fn assert_rows_keep_every_field(commit: &str) {
+    let (cluster, _) = fixture::unpack(commit, Scene::Paused).await;
     let path = cluster.path("db1/updater/raft/db");
     let columns = ["meta", "log", "state", "journal"];
     let db = DB::open_cf_for_read_only(&Options::default(), path, columns, false).unwrap();
@@ -258,8 +292,18 @@ async fn version_5_rows_keep_every_field() {
     let encoded = persistence::all_rows(&state).unwrap();
     for row in &rows {
         let key = String::from_utf8_lossy(&row.0);
-        assert!(encoded.contains(row), "the encoding of {key} has changed");
+        assert!(
+            encoded.contains(row),
+            "{commit}: the encoding of {key} has changed"
+        );
     }
+}
+
+/// Returns `SPARE_SCOPE` as the API reports it.
+async fn spare_scope(cluster: &Cluster) -> Value {
+    let response = cluster.get("db1", "/scopes").await;
+    let mut scopes = response["scopes"].as_array().unwrap().iter();
+    scopes.find(|it| it["name"] == SPARE_SCOPE).unwrap().clone()
 }
 
 /// Joins the removed node again, and asserts that it has its label and its rollback target.

@@ -42,7 +42,9 @@ async fn record_fixture() {
         scenario::add_version_2_features(&cluster).await;
     }
     let version = cluster.get("db1", "/cluster").await["version"].as_u64();
-    if version >= Some(4) {
+    if version >= Some(6) {
+        scenario::add_version_4_and_6_features(&mut cluster).await;
+    } else if version >= Some(4) {
         scenario::add_version_4_features(&mut cluster).await;
     }
     if version >= Some(5) {

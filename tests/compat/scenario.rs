@@ -12,7 +12,7 @@ use aegis_updates_core::base::digest::Digest;
 use serde_json::Value;
 
 use crate::cluster::{CURRENT_BUILD, Cluster, NODES, ORIGIN, SPARE, address};
-use crate::fixture::{KEPT_WAIT_PLAN, SPARE_PLAN};
+use crate::fixture::{KEPT_WAIT_PLAN, SPARE_PLAN, SPARE_SCOPE};
 
 /// The `plan create` options for every plan. They shorten the waits after a node restarts, and make
 /// a quorum loss pause the plan instead of rolling it back.
@@ -221,6 +221,23 @@ pub async fn add_version_3_features(cluster: &Cluster) {
 /// Leaves the record of a removed node, which cluster version 4 introduced: `SPARE` has a label, and
 /// is removed as the updated canary of `SPARE_PLAN`.
 pub async fn add_version_4_features(cluster: &mut Cluster) {
+    update_and_remove_spare(cluster, &[format!("cluster remove {SPARE} --yes")]).await;
+}
+
+/// Like `add_version_4_features`, but `db2` replaces `SPARE`. From cluster version 6, `db2` inherits
+/// its labels and its scope, and that scope keeps the removed node when it is set again.
+pub async fn add_version_4_and_6_features(cluster: &mut Cluster) {
+    let removal = [
+        format!("node label {SPARE} rack=inherited"),
+        format!("scope set {SPARE_SCOPE} --nodes {SPARE} --yes"),
+        format!("cluster replace {SPARE} --with db2 --yes"),
+        format!("scope set {SPARE_SCOPE} --nodes db2,db3 --yes"),
+    ];
+    update_and_remove_spare(cluster, &removal).await;
+}
+
+/// Joins and updates `SPARE`, stops its daemon, and removes it with the commands in `removal`.
+async fn update_and_remove_spare(cluster: &mut Cluster, removal: &[String]) {
     write_binary(cluster, OLD_VERSION, &cluster.path(SPARE).join("database"));
     join(cluster, SPARE).await;
     retry(cluster, &format!("node label {SPARE} role=spare")).await;
@@ -234,7 +251,9 @@ pub async fn add_version_4_features(cluster: &mut Cluster) {
 
     // A node of an active plan can be removed only once it is unreachable.
     cluster.stop(SPARE).await;
-    retry(cluster, &format!("cluster remove {SPARE} --yes")).await;
+    for command in removal {
+        retry(cluster, command).await;
+    }
     retry(cluster, &format!("plan cancel {SPARE_PLAN} --yes --detach")).await;
     cluster
         .wait_for_plan(SPARE_PLAN, |plan| plan["status"] == "Cancelled")

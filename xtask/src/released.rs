@@ -8,6 +8,7 @@ use std::process::Command;
 
 use aegis_updates_rocksdb_build::cache_home;
 
+use crate::lab;
 use crate::selection::{self, Selection};
 use crate::setup::{self, BuildEnv};
 use crate::shell::{Failure, capture_stdout, error_at, run};
@@ -17,15 +18,17 @@ const FORMAT_1: &str = "35a038b9";
 /// The commit of the release that supports only cluster version 1. Its daemons must work in one
 /// cluster with this build's.
 const VERSION_1: &str = "4e5226d1";
-/// The commits of the releases that added cluster versions 2 to 5. This build must also be able to
+/// The commits of the releases that added cluster versions 2 to 6. This build must also be able to
 /// roll back what their daemons rolled.
 const VERSION_2: &str = "d02c4980";
 const VERSION_3: &str = "9b674a50";
 const VERSION_4: &str = "5f6b0fe0";
 const VERSION_5: &str = "72ad7d90";
+const VERSION_6: &str = "033b9599";
 
 /// Each released commit, with the top-level modules of the `upgrade` tests that start from it.
-pub const UPGRADES: [(&str, &[&str]); 6] = [
+pub const UPGRADES: [(&str, &[&str]); 7] = [
+    (VERSION_6, &["real_aegis", "two_builds"]),
     (VERSION_5, &["real_aegis", "two_builds"]),
     (VERSION_4, &["real_aegis", "two_builds"]),
     (VERSION_3, &["real_aegis", "two_builds"]),
@@ -34,21 +37,40 @@ pub const UPGRADES: [(&str, &[&str]); 6] = [
     (FORMAT_1, &["live_migration"]),
 ];
 
-/// Records `tests/compat/fixtures/COMMIT.tar.zst` with the build of that commit.
+/// Records `tests/compat/fixtures/COMMIT.tar.zst` with the build of that commit. With `--host`,
+/// records `COMMIT-host.tar.zst` with its package instead.
 pub fn fixture(arguments: &[String]) -> Result<(), Failure> {
-    let [commit] = arguments else {
-        return Err(Failure("usage: cargo xtask fixture COMMIT".to_owned()));
+    let (commit, is_host) = match arguments {
+        [commit] => (commit.as_str(), false),
+        [commit, flag] if flag == "--host" => (commit.as_str(), true),
+        _ => {
+            return Err(Failure(
+                "usage: cargo xtask fixture COMMIT [--host]".to_owned(),
+            ));
+        }
     };
     if capture_stdout(Command::new("zstd").arg("--version")).is_err() {
         let help = "recording a fixture needs zstd: apt-get install zstd";
         return Err(Failure(help.to_owned()));
     }
     let build_env = setup::test_env()?;
+    if is_host {
+        return record_host_files(&build_env, commit);
+    }
     run(&mut test_command(
         &build_env,
         commit,
         selection::row("fixture")?,
     )?)
+}
+
+fn record_host_files(build_env: &BuildEnv, commit: &str) -> Result<(), Failure> {
+    let mut recorder = test_command(build_env, commit, selection::row("fixture --host")?)?;
+    let (_, program) = build(build_env, commit)?;
+    let output = capture_stdout(Command::new(program).arg("-V"))?;
+    let version = output.trim().trim_start_matches("aegis-updates ");
+    let package = lab::released_package(build_env, (commit, version))?;
+    run(recorder.env("RELEASED_PACKAGE", package))
 }
 
 /// Upgrades running clusters of every released build to this one.

@@ -39,6 +39,8 @@ pub mod helper;
 pub mod installation;
 pub mod process;
 pub mod protection;
+#[cfg(test)]
+mod released_files;
 pub mod shared_binary;
 pub mod storage;
 pub mod supervisor;

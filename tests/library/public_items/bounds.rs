@@ -9,7 +9,7 @@ use aegis_updates::cli::say;
 use aegis_updates::config::load;
 use aegis_updates::health::{HealthCheck, HealthSample};
 use aegis_updates::maintenance::{AuthorityId, MaintenanceService, OtaManager};
-use aegis_updates::orchestrator::UpdateOrchestrator;
+use aegis_updates::orchestrator::{Connection, UpdateOrchestrator};
 
 use super::*;
 
@@ -20,6 +20,7 @@ fn strings<T: Into<String>>() {
     let _ = MaintenanceService::ota(any(), any::<T>());
     let _ = OtaManager::new(any::<T>(), any());
     let _ = UpdateOrchestrator::accept_loss(any(), any::<T>());
+    let _ = UpdateOrchestrator::window(any(), any::<T>());
 }
 
 fn messages<T: Display>() {
@@ -39,6 +40,14 @@ fn paths(binary: impl Into<PathBuf>, data_dir: impl Into<PathBuf>) {
 
 fn origins<T: AsRef<str>>(entries: impl IntoIterator<Item = T>) {
     let _ = Origins::parse::<T>(entries);
+}
+
+fn members<T: AsRef<str>>(urls: impl IntoIterator<Item = T>) {
+    let _ = Connection::members(urls, "token", None);
+}
+
+async fn upload(file: impl AsRef<Path>) {
+    let _ = UpdateOrchestrator::create_plan_from_file(any(), "version", file, any()).await;
 }
 
 fn proxies(lookup_env: impl Fn(&str) -> Option<String>) {

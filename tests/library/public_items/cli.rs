@@ -47,6 +47,7 @@ variants! {
         Roll, Top, Plan, Node, Release, Policy, Snapshot, Scope, Cache, Admin, Cluster, Token, Journal, Config,
         Adopt { config, port, name, set_up }, Doctor { config }, Serve, RunDatabase { config, detach, foreground },
         Completions { shell }, DataHelper { config, job, isolated }, Context { 0 }, ManPages { directory },
+        ExportSecrets { config },
     }
     ConfigVerb { Check { config }, Example, Show { config } }
     ClusterVerbs { Cluster { 0 } }

@@ -44,6 +44,7 @@ fields! {
         rejoin_evidence: RejoinEvidence, http: Option<Http>, stop_signal: Option<StopSignal>,
         carry_secrets: Option<bool>, inventory: BTreeMap<String, Counter>, shared_path: Option<PathBuf>,
         ecosystem_file: Option<PathBuf>, clients_wait: Option<bool>, ignore_statements: bool,
+        ecosystem_env: Option<String>, export_at_shutdown: Option<bool>,
     }
     Commands { start: Vec<String>, status: Vec<String> }
     Http {

@@ -56,6 +56,7 @@ async fn functions(config: Config, path: &Path, globals: &Globals) {
     let _: fn(&DataDirectory) -> PathBuf = DataDirectory::data_checks;
     let _: fn(&DataDirectory) -> PathBuf = DataDirectory::database_certificates;
     let _: fn(&DataDirectory) -> PathBuf = DataDirectory::refused_logins;
+    let _: fn(&DataDirectory) -> PathBuf = DataDirectory::first_administrator;
     let _: fn(&DataDirectory) -> Result<(), _> = DataDirectory::create;
     let _: Result<Option<Identity>, _> = Identity::load(path, &config.node.name);
     let _: fn(&Identity) -> _ = Identity::store;

@@ -13,8 +13,13 @@ const _: [&str; 2] = [CONTROL_SOCKET_VARIABLE, VERSION];
 fields! {
     PlanReport {
         plan: UpdatePlan, detail: Option<String>, findings: Vec<Finding>, approved_by: Vec<String>,
-        approvals_needed: usize, statement: String,
+        approvals_needed: usize, statement: String, stale: Option<Duration>,
     }
+    ClusterStatus {
+        leader: Option<String>, term: u64, members: Vec<MemberStatus>, quorum_size: usize, served_by: String,
+        stale: Option<Duration>,
+    }
+    MemberStatus { name: String, address: String, is_voter: bool, is_reachable: Option<bool> }
     Finding { node: String, message: String }
 }
 exact_fields! {
@@ -35,7 +40,7 @@ exact_variants! {
 traits! {
     [Debug + Clone] for UpdateOrchestrator, Connection;
     [Debug + Clone + PartialEq] for UpdatePlan, PlanReport;
-    [Debug + Clone + Eq] for ClusterNode, Finding;
+    [Debug + Clone + Eq] for ClusterNode, Finding, ClusterStatus, MemberStatus;
     [Debug + Copy + Eq + Serialize + DeserializeOwned] for UpdateStatus;
     [StdError + Clone + Eq] for Error;
     [Debug + Clone + Eq + Serialize + DeserializeOwned] for NodeVersion, ClusterVersionInfo;
@@ -61,6 +66,29 @@ async fn functions(
 
 const fn connect(connection: Connection) -> UpdateOrchestrator {
     UpdateOrchestrator::connect(connection)
+}
+
+const fn configure(
+    orchestrator: UpdateOrchestrator,
+    nodes: u32,
+    soak: Duration,
+) -> UpdateOrchestrator {
+    orchestrator.canary(nodes).soak(soak).require_quorum()
+}
+
+const fn has_quorum(status: &ClusterStatus) -> bool {
+    status.has_quorum()
+}
+
+async fn cluster(orchestrator: &UpdateOrchestrator, file: &Path) {
+    let _: Result<Connection, Error> =
+        Connection::members(["url"], "token", any::<Option<&[u8]>>());
+    let _: UpdateOrchestrator = orchestrator.clone().window("window");
+    let _: Result<ClusterStatus, Error> = orchestrator.cluster_status().await;
+    let nodes: Vec<ClusterNode> = ClusterStatus::nodes(any());
+    let _: Result<UpdatePlan, Error> = orchestrator
+        .create_plan_from_file("version", file, nodes)
+        .await;
 }
 
 async fn lifecycle(orchestrator: &UpdateOrchestrator, report: &PlanReport, key_file: &Path) {

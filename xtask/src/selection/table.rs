@@ -128,6 +128,7 @@ pub const TABLE: &[Selection] = table! {
     "bench": Manual, Workspace, cluster "measure::*";
     "bench": Manual, Workspace, api "growth::*";
     "fixture": Manual, Workspace, compat "record::record_fixture";
+    "fixture --host": Manual, WithLab, e2e "real_aegis::host_files::record_fixture";
     "": Manual, Workspace, api "screenshots::readme";
     "": Manual, Workspace, interfaces "record";
     "": Manual, Workspace, simulation "stored_text::record::record_fixture";

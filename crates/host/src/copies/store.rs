@@ -9,6 +9,9 @@
 //!
 //! Copies of stored format 2 have no manifest, so their names describe them.
 
+#[cfg(test)]
+mod released_files;
+
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};

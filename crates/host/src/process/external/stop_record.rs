@@ -4,6 +4,9 @@
 //! The record precedes the request, and is confirmed after it. A daemon that dies in between may never
 //! have sent the request, so its successor must not simply wait for the exit.
 
+#[cfg(test)]
+mod released_files;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

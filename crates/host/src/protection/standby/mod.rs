@@ -33,6 +33,8 @@
 
 mod losses;
 mod record;
+#[cfg(test)]
+mod released_files;
 
 use std::time::Duration;
 

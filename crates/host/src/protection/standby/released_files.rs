@@ -1,0 +1,13 @@
+//! Loads the data checks' files of a released build. Only this module sees all three types.
+
+use super::record::Record;
+use crate::protection::carried::Carried;
+use crate::protection::state::State;
+use crate::released_files::assert_kept;
+
+#[test]
+fn files_of_the_data_checks_keep_every_field() {
+    assert_kept::<State>("/state.json");
+    assert_kept::<Carried>("/carried.json");
+    assert_kept::<Record>("/standby.json");
+}
