@@ -19,6 +19,7 @@ mod model_contract;
 mod origins;
 mod other_users;
 mod parsers;
+mod pm2_stops;
 mod probe_commands;
 mod provenance;
 mod reference_node;

@@ -134,8 +134,10 @@ async fn pm2_database_is_swapped_and_restarted() {
         host.root.path(),
     );
     manager.stop(NODE_TIMEOUT, false).await.unwrap();
+    // A plan's start lifts the start lock.
+    run_checked(Command::new("chmod").arg("+x").arg(&own));
+    let moved = manager.start(Digest::of(b""), CONFIGURED).await.unwrap();
     host.node.wait_healthy().await;
-    let moved = manager.find_process().await.unwrap().unwrap();
     assert_eq!(proc::executable_path(moved.pid), Some(own));
     assert!(launch(moved.pid) == expected, "the launch has changed");
     manager.check_can_stay_stopped().await.unwrap();
@@ -342,12 +344,17 @@ fn shipped_configurations_are_valid() {
         nginx.display().to_string(),
         deploy.join("haproxy/haproxy.cfg"),
     );
+    let waiting_haproxy = deploy.join("haproxy/haproxy-wait.cfg");
     let prometheus = deploy.join("prometheus/prometheus.yml");
     let prometheus = prometheus.display().to_string();
     let alerts = prometheus.replace("prometheus.yml", "alerts.yml");
     let promtool = std::env::var("TESTED_PROMTOOL").unwrap_or_else(|_| "promtool".to_owned());
     for (program, arguments) in [
         ("haproxy", vec!["-c", "-f", haproxy.to_str().unwrap()]),
+        (
+            "haproxy",
+            vec!["-c", "-f", waiting_haproxy.to_str().unwrap()],
+        ),
         ("nginx", vec!["-t", "-q", "-c", &nginx]),
         ("node", vec!["-e", &script]),
         (promtool.as_str(), vec!["check", "rules", &alerts]),

@@ -13,7 +13,8 @@ use crate::setup::{self, BuildEnv};
 use crate::shell::{Failure, capture_stdout, error_at, log, run, succeeds};
 
 const UNIT: &str = "deploy/systemd/aegis-updates.service";
-const EXAMPLES: [&str; 7] = [
+const EXAMPLES: [&str; 8] = [
+    "deploy/haproxy/haproxy-wait.cfg",
     "deploy/haproxy/haproxy.cfg",
     "deploy/logrotate/aegis-updates.logrotate",
     "deploy/nginx/aegis.conf",
@@ -185,7 +186,11 @@ impl Package<'_> {
         let unit = self.workspace.join(UNIT);
         let unit = self.install_file(&unit, &root.join("usr/lib/systemd/system"), 0o644)?;
         write_template_unit(&unit)?;
-        for example in EXAMPLES {
+        // The source of an earlier release lacks the later examples.
+        for example in EXAMPLES
+            .iter()
+            .filter(|it| self.workspace.join(it).exists())
+        {
             let destination = root.join("usr/share/doc/aegis-updates/examples");
             self.install_file(&self.workspace.join(example), &destination, 0o644)?;
         }

@@ -303,6 +303,13 @@ pub enum Verb {
         #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]
         config: PathBuf,
     },
+    /// Return this host's databases to their process managers. Run by the package's removal
+    #[command(hide = true)]
+    HandBack {
+        /// Change nothing, and wait until no plan is restarting one of them
+        #[arg(long)]
+        wait: bool,
+    },
     /// Save and select the settings for connecting to a cluster
     #[command(subcommand)]
     Context(crate::commands::context::ContextVerb),

@@ -108,6 +108,7 @@ async fn dispatch(session: &Session, verb: Verb) -> CommandResult {
         | Verb::RunDatabase { .. }
         | Verb::DataHelper { .. }
         | Verb::ExportSecrets { .. }
+        | Verb::HandBack { .. }
         | Verb::ManPages { .. }
         | Verb::Context(_)
         | Verb::Completions { .. } => Err(Failure::usage(NEEDS_DAEMON)),

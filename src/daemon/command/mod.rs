@@ -20,6 +20,7 @@
 mod bootstrap;
 mod compat;
 mod doctor;
+mod hand_back;
 mod host_setup;
 mod leave;
 mod login;
@@ -86,6 +87,8 @@ pub async fn run(cli: Cli) -> Exit {
                 ),
             }
         }
+        Verb::HandBack { wait: true } => hand_back::await_restarts().await,
+        Verb::HandBack { wait: false } => hand_back::run().await,
         Verb::Adopt {
             config,
             port,

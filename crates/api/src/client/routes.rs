@@ -135,6 +135,9 @@ routes! {
     cancel_plan_keyed(id) -> PlanWriteResponse =
         post_empty_keyed("/plans/{id}/cancel"; key: Option<String>);
     roll_back_plan(id) -> PlanWriteResponse = post("/plans/{id}/rollback", body: RollBack);
+    /// Like `roll_back_plan`, under its own idempotency key.
+    roll_back_plan_keyed(id) -> PlanWriteResponse =
+        post_keyed("/plans/{id}/rollback", body: RollBack; key: Option<String>);
     restorable_backups(id) -> Restorable = get("/plans/{id}/restore");
     restore_backups(id) -> PlanWriteResponse = post_empty("/plans/{id}/restore");
     retry_node(id, node) -> PlanWriteResponse = post_empty("/plans/{id}/nodes/{node}/retry");

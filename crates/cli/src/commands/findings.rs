@@ -11,6 +11,7 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::plan::{NodeStatus, Plan, PlanNode, PlanStatus};
 use aegis_updates_api::plans::{CreatePlan, PlanResponse};
+use aegis_updates_core::advice::forecast::STRANDED_WRITES;
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::base::version;
 use aegis_updates_core::journal::fact::Fact;
@@ -97,7 +98,10 @@ pub(super) fn was_shown(plan: PlanId, node: &PlanNode, note: &str) -> bool {
         .into_iter()
         .flatten()
         .filter(|it| it.node == node.node);
-    term::is_one_stream() && earlier.any(|it| it.data_notes.iter().any(|it| it == note))
+    // This one concerns what clients did during the plan, so the report repeats it.
+    note != STRANDED_WRITES
+        && term::is_one_stream()
+        && earlier.any(|it| it.data_notes.iter().any(|it| it == note))
 }
 
 pub(super) fn awaits_review(plan: &Plan) -> bool {

@@ -14,6 +14,7 @@ use aegis_updates_api::plans::{
     CreatePlan, Execute, PlanRef, PlanResponse, PlanWriteResponse, Preview, Restorable, RollBack,
 };
 use aegis_updates_api::summary::{NewestUpdate, NodeState, Summary, Verdict};
+use aegis_updates_core::advice::forecast::STRANDED_WRITES;
 use aegis_updates_core::advice::wait_reasons::{Wait, WaitKind};
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::ids::NodeName;
@@ -133,6 +134,10 @@ pub(crate) async fn rollback(
                 {
                     note!("warning: {warning}");
                 }
+                let mut nodes = preview.waves.iter().flatten();
+                if nodes.any(|it| it.forecast.strands_writes) {
+                    note!("warning: {STRANDED_WRITES}");
+                }
                 for line in super::forecast::describe_clients(&preview).lines() {
                     note!("{line}");
                 }
@@ -240,11 +245,14 @@ async fn request_rollback(session: &Session, id: &str, body: &RollBack) -> Comma
     loop {
         // If the plan has ended, the response contains a new plan that performs the rollback.
         let expected_status = |_: &_| PlanStatus::RolledBack;
-        let request = session.client.roll_back_plan(id, body);
+        // The first request has used the key from `--idempotency-key`.
+        let key = session.globals.idempotency_key.clone();
+        let key = key.map(|key| if retried { key + "-remaining" } else { key });
+        let request = session.client.roll_back_plan_keyed(id, body, key);
         let outcome = watch::post_and_watch(session, request, expected_status).await;
-        // The rollback of an active plan omits nodes that were skipped. A second request, after the
-        // plan has ended, includes them.
-        if matches!(outcome, Ok(Exit::PlanFailed)) {
+        // The rollback of an active plan omits nodes that were skipped, and those that started the
+        // release outside the plan. A second request, after the plan has ended, includes them.
+        if matches!(outcome, Ok(Exit::PlanFailed | Exit::Reached)) {
             let (marked_down, others) = remaining_nodes(session, id).await;
             if was_active && !retried && !others.is_empty() {
                 note!("some nodes are not rolled back yet; rolling them back now");

@@ -8,6 +8,11 @@ use utoipa::ToSchema;
 use crate::data::OTHER_FILES;
 use crate::plans::data_policy::{DataPolicy, REPLICATED_WRITES};
 
+/// The warning for `Forecast::strands_writes` (R20).
+pub const STRANDED_WRITES: &str = "moved clients' writes stay on the other node, because Aegis does not \
+     replicate this data. A load balancer or a hook follows drains; to make clients wait instead, see \
+     docs/guides/balancers.md";
+
 /// Why a host would refuse to restart its database. An empty value does not rule out a refusal.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
@@ -23,6 +28,8 @@ pub struct Forecast {
     pub clients: Option<ClientImpact>,
     /// The host has no load balancer, so it skips the waits for one that the plan does not set.
     pub skips_balancer_waits: bool,
+    /// A load balancer moves the node's clients during a drain, and their writes are not replicated back.
+    pub strands_writes: bool,
     pub settings: SettingsForecast,
 }
 
@@ -127,6 +134,7 @@ mod tests {
             settings: SettingsForecast::default(),
             clients: Some(ClientImpact::Wait),
             skips_balancer_waits: false,
+            strands_writes: false,
             erases: ["kv".to_owned()].into(),
             cannot_rehearse: true,
             misses_writes: true,

@@ -44,7 +44,8 @@ pub struct Sharer {
     pub running: Option<Digest>,
     /// The target of the update or rollback that the node is in.
     pub updating_to: Option<Digest>,
-    /// The node's saved configuration is known to name its private copy.
+    /// The node's saved configuration is known to name its private copy, or needs no move: between
+    /// plans, PM2's list names the shared file for a node that no plan has restarted.
     pub has_moved: bool,
     #[serde(default)]
     pub access: Access,

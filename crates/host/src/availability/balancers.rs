@@ -46,6 +46,8 @@ pub struct Balancers {
     ready_clients: BTreeMap<IpAddr, (u64, bool)>,
     /// Something has polled this daemon or an earlier one.
     was_polled: bool,
+    /// A hook tells a balancer of each drain.
+    has_hooks: bool,
 }
 
 impl Balancers {
@@ -59,6 +61,7 @@ impl Balancers {
             nameless: BTreeMap::new(),
             ready_clients: BTreeMap::new(),
             was_polled: false,
+            has_hooks: false,
         }
     }
 
@@ -141,6 +144,17 @@ impl Balancers {
     /// Records a poll that proves nothing about where its sender routes clients.
     pub(crate) const fn record_unnamed(&mut self, now_ms: u64) {
         (self.unnamed_ms, self.was_polled) = (Some(now_ms), true);
+    }
+
+    pub(crate) const fn record_hooks(&mut self) {
+        self.has_hooks = true;
+    }
+
+    /// Whether a balancer is known to take this node out of rotation for a drain.
+    pub(crate) fn follow_drains(&self, now_ms: u64) -> bool {
+        self.has_hooks
+            || !self.addresses(now_ms).is_empty()
+            || !self.ready_pollers(now_ms).is_empty()
     }
 
     /// Whether nothing has ever asked this host for its readiness.

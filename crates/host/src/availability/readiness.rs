@@ -114,6 +114,15 @@ impl ReadinessSwitch {
         self.balancers.borrow().are_absent(boot_clock::now_ms())
     }
 
+    /// Records that a hook tells a balancer of each drain.
+    pub fn record_drain_hooks(&self) {
+        self.balancers.send_modify(Balancers::record_hooks);
+    }
+
+    pub(crate) fn is_followed(&self) -> bool {
+        self.balancers.borrow().follow_drains(boot_clock::now_ms())
+    }
+
     pub fn agent_check_clients(&self) -> BTreeSet<IpAddr> {
         self.balancers.borrow().addresses(boot_clock::now_ms())
     }

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 
 use super::Executor;
 use super::failures::process_failure;
+use super::shared_binary::Follower;
 use crate::helper::Job;
 use crate::process::relocation::Relocation;
 use crate::process::{ServiceChange, ServiceNeeds};
@@ -112,15 +113,29 @@ impl Executor {
     pub(super) async fn clean_up_service(&self) -> Result<(), Unknown> {
         let _lock = self.service_lock.lock().await;
         let is_idle = self.latest.borrow().is_idle() && self.link.active_plan().is_none();
-        match self.process.pending_cleanup().filter(|_| is_idle) {
-            Some(change) => self.change_service(change).await,
-            None => Ok(()),
+        if !is_idle {
+            return Ok(());
         }
+        if let Some(change) = self.process.pending_cleanup() {
+            self.change_service(change).await?;
+        }
+        if self
+            .follower
+            .as_ref()
+            .is_none_or(Follower::is_between_plans)
+            && let Some(change) = self.process.outdated_saved_entry().await
+        {
+            self.change_service(change).await?;
+        }
+        Ok(())
     }
 
     pub(super) async fn change_service(&self, change: ServiceChange) -> Result<(), Unknown> {
         // A query of PM2 is slow, and an edit of its saved list does not change the result.
-        let changes_status = !matches!(change, ServiceChange::Move(Relocation::Pm2 { .. }));
+        let changes_status = !matches!(
+            change,
+            ServiceChange::Move(Relocation::Pm2 { .. }) | ServiceChange::RestoreSaved(_)
+        );
         let result = self.run_job(Job::ChangeService(change)).await;
         if changes_status {
             self.process.invalidate_cache();

@@ -3,4 +3,5 @@
 pub mod daemons;
 pub mod install;
 pub mod marker;
+pub mod private_link;
 pub mod start_lock;

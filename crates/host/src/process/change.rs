@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use aegis_updates_core::settings::Edit;
 use serde::{Deserialize, Serialize};
 
-use super::pm2::{App, dump};
+use super::pm2::{App, dump, saved_entry};
 use super::relocation::Relocation;
 use super::systemd::stop_guard::StopGuard;
 use super::{Error, Systemd};
@@ -21,6 +21,7 @@ pub enum ServiceChange {
     RemoveStopGuard { unit: String },
     SaveEdit(App, Edit),
     SaveStart(App),
+    RestoreSaved(App),
 }
 
 /// What the service still lacks for a planned restart.
@@ -97,7 +98,10 @@ impl ServiceChange {
         match self {
             Self::Move(relocation) => relocation.check(install, probe).await,
             Self::GuardStop { unit, .. } => Systemd::new(unit).check_reloadable().await,
-            Self::RemoveStopGuard { .. } | Self::SaveEdit(..) | Self::SaveStart(_) => Ok(()),
+            Self::RemoveStopGuard { .. }
+            | Self::SaveEdit(..)
+            | Self::SaveStart(_)
+            | Self::RestoreSaved(_) => Ok(()),
         }
     }
 
@@ -113,6 +117,7 @@ impl ServiceChange {
             Self::RemoveStopGuard { unit } => Systemd::new(unit).remove_stop_guard().await,
             Self::SaveEdit(app, edit) => dump::save_edit(app, edit).await,
             Self::SaveStart(app) => dump::save_start(app).await,
+            Self::RestoreSaved(app) => saved_entry::restore(app, install).await.map(drop),
         }
     }
 }

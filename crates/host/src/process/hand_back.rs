@@ -1,19 +1,20 @@
-//! Returns the database's service to the operator when a node leaves.
+//! Returns the database's service to the operator when a node leaves, or the package is removed (R21).
 //!
-//! It restarts nothing, and removes only what makes no difference to the next start. The rest is
+//! It restarts nothing, and changes only what makes no difference to the next start. The rest is
 //! returned as steps, after which an upgrade by hand works as it did before the adoption.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use super::detect::{DetectedManager, detect_manager};
 use super::pm2::ecosystem::EcosystemFile;
-use super::pm2::{App, Recreation};
+use super::pm2::{App, Recreation, pm2_shell_command, saved_entry};
 use super::relocation::Relocation;
 use super::systemd::drop_in::DropIn;
 use super::systemd::{program, shell_quote};
-use super::{ChangeError, Systemd, pm2, proc};
+use super::{ChangeError, Systemd, proc};
 use crate::installation::install::Install;
-use crate::installation::start_lock;
+use crate::installation::{private_link, start_lock};
 use crate::storage::digests::DigestCache;
 use crate::storage::files;
 
@@ -22,6 +23,8 @@ use crate::storage::files;
 #[non_exhaustive]
 pub enum Step {
     Unlock(PathBuf),
+    /// Holds the command.
+    Start(String),
     CheckShared {
         own: PathBuf,
         shared: PathBuf,
@@ -36,10 +39,13 @@ pub enum Step {
         command: Box<Recreation>,
         shared: PathBuf,
     },
+    ResetKillTimeout(Box<Recreation>),
+    KeepLink,
     DeleteCopy(PathBuf),
 }
 
-/// Removes this tool's settings from the service where that is safe. Its file operations block.
+/// Removes this tool's settings from the service where that is safe. The node's daemon must not be
+/// running. It is safe to repeat, and its file operations block.
 pub async fn run(
     service: Option<Relocation>,
     ecosystem: Option<EcosystemFile>,
@@ -48,35 +54,49 @@ pub async fn run(
     let own = install.program().to_owned();
     let is_locked = start_lock::is_locked(install);
     let mut steps = Vec::from_iter(is_locked.then(|| Step::Unlock(own.clone())));
-    if let Some(Relocation::Systemd { unit }) = &service {
-        Systemd::new(unit).remove_stop_guard().await?;
-    }
-    let (Some(service), Some(shared)) = (service, install.shared()) else {
+    let Some(service) = service else {
         return Ok(steps);
     };
-    let digest = |path| DigestCache::default().hash_path(path).ok();
-    let is_equal = digest(shared).is_some_and(|it| digest(&own) == Some(it));
+    let processes = processes_of(&service, install);
+    // Under the lock, a process may still be finishing its save.
+    if is_locked || processes.is_empty() {
+        steps.push(Step::Start(start_command(&service)));
+    }
+    if let Relocation::Systemd { unit } = &service {
+        Systemd::new(unit).remove_stop_guard().await?;
+    }
+    let Some(shared) = install.shared() else {
+        return Ok(steps);
+    };
+    let is_equal = is_one_binary(&own, shared, &processes);
+    let can_use_shared = is_equal && !is_locked;
     let moves = match service {
         Relocation::Systemd { unit } => {
             let systemd = Systemd::new(&unit);
-            if is_equal && !is_locked {
+            if can_use_shared {
                 systemd.remove(DropIn::Bind).await?;
             }
             unit_steps(systemd.unit, install, shared)
         }
         Relocation::Pm2 { name, home } => {
-            // PM2's loaded entry is unknown while the application is stopped.
-            let is_on_shared = |pid: u32| {
-                proc::runs_shared(pid, install)
-                    && proc::environment(pid).is_some_and(|it| it.get("name") == Some(&name))
-            };
-            let is_unmoved = proc::processes().into_iter().flatten().any(is_on_shared)
-                && pm2::dump::saved_programs(&home, &name)
-                    .is_some_and(|it| it.first() != Some(&own));
-            let command =
-                Box::new(Recreation::for_upgrade(App { name, home }, ecosystem, install).await);
+            let app = App { name, home };
+            // If PM2 is not running or its list cannot be edited, it may still name the copy.
+            let loaded = saved_entry::restore(&app, install).await.ok();
+            let names_copy = !loaded.as_ref().is_some_and(|it| it.starts_shared(install));
+            let command = Box::new(Recreation::for_upgrade(app, ecosystem, install).await);
+            if can_use_shared && !private_link::exists(install) {
+                // The file's path can lead through a link that the operator moves to each release.
+                let declared = command.script().filter(|it| install.is_shared(it));
+                private_link::create(&own, declared.unwrap_or(shared))?;
+            }
+            if private_link::exists(install) {
+                let has_long_timeout = loaded.is_some_and(|it| it.has_overwritten_timeout());
+                steps.extend(has_long_timeout.then_some(Step::ResetKillTimeout(command)));
+                steps.push(Step::KeepLink);
+                return Ok(steps);
+            }
             let shared = shared.into();
-            Vec::from_iter((!is_unmoved).then_some(Step::RecreateApplication { command, shared }))
+            Vec::from_iter(names_copy.then_some(Step::RecreateApplication { command, shared }))
         }
     };
     if !is_equal && !moves.is_empty() {
@@ -86,6 +106,50 @@ pub async fn run(
     steps.extend(moves);
     steps.push(Step::DeleteCopy(own));
     Ok(steps)
+}
+
+/// Returns the processes that run the node's own binary, and those of its service that run the shared one.
+fn processes_of(service: &Relocation, install: &Install) -> Vec<u32> {
+    let belongs_to_service = |pid: u32| match service {
+        // Unlike the process's parent, this variable outlasts PM2's daemon.
+        Relocation::Pm2 { name, .. } => {
+            proc::environment(pid).is_some_and(|it| it.get("name") == Some(name))
+        }
+        Relocation::Systemd { unit } => matches!(
+            detect_manager(pid),
+            DetectedManager::Systemd { unit: found } | DetectedManager::InsideUnit { unit: found }
+                if found.trim_end_matches(".service") == unit.trim_end_matches(".service")
+        ),
+    };
+    // Behind a link, the node's own path is the shared one.
+    let may_be_other = |pid: u32| private_link::exists(install) || proc::runs_shared(pid, install);
+    let is_of_node = |pid: u32| !may_be_other(pid) || belongs_to_service(pid);
+    let paths = install.executable_paths();
+    let pids = proc::processes().into_iter().flatten();
+    pids.filter(|pid| proc::is_executing(*pid, &paths) && is_of_node(*pid))
+        .collect()
+}
+
+/// Whether the private copy is known to equal the shared file, and the binary of each process.
+fn is_one_binary(own: &Path, shared: &Path, processes: &[u32]) -> bool {
+    let digests = DigestCache::default();
+    let Ok(expected) = digests.hash_path(own) else {
+        return false;
+    };
+    let runs_it = |pid: &u32| {
+        let digest = proc::open_executable(*pid).and_then(|it| digests.hash_file(&it));
+        digest.is_ok_and(|it| it == expected)
+    };
+    digests.hash_path(shared).is_ok_and(|it| it == expected) && processes.iter().all(runs_it)
+}
+
+fn start_command(service: &Relocation) -> String {
+    match service {
+        Relocation::Pm2 { name, home } => {
+            format!("{} restart {}", pm2_shell_command(home), shell_quote(name))
+        }
+        Relocation::Systemd { unit } => format!("systemctl restart {}", shell_quote(unit)),
+    }
 }
 
 fn unit_steps(unit: String, install: &Install, shared: &Path) -> Vec<Step> {
@@ -110,6 +174,7 @@ impl fmt::Display for Step {
                 "An unfinished update has locked the binary. If the data matches it, allow it to start:\n  chmod +x {}",
                 quote(own)
             ),
+            Self::Start(command) => write!(f, "If the database is not running, start it:\n  {command}"),
             Self::CheckShared { own, shared } => write!(
                 f,
                 "{} differs from this node's binary, {}. Make sure that it is the same version or a newer one, because \
@@ -136,11 +201,22 @@ impl fmt::Display for Step {
             Self::RecreateApplication { command, shared } => write!(
                 f,
                 "PM2 starts this node's private copy. At your next upgrade of {}, run this{} instead of `pm2 restart`. \
-                 Save the secrets first: any restart or reboot can now erase the vault.\n  {command}",
+                 Without its `pm2 save`, a reboot starts the old copy on the new data. Save the secrets first: any restart or \
+                 reboot can now erase the vault.\n  {command}",
                 shared.display(),
                 command.conditions()
             ),
-            // One sentence serves all of a host's nodes.
+            Self::ResetKillTimeout(command) => write!(
+                f,
+                "An earlier release raised PM2's kill_timeout to five minutes. For the node's next restart, run this{} \
+                 instead of `pm2 restart`. Save the secrets first: any restart or reboot can now erase the vault.\n  {command}",
+                command.conditions()
+            ),
+            // These sentences serve all of a host's nodes.
+            Self::KeepLink => f.write_str(
+                "Upgrade the shared binary as you did before. PM2 may start it through a link in /opt/aegis-updates/NODE, \
+                 so keep that link until you have started the application from its ecosystem file and run `pm2 save`.",
+            ),
             Self::DeleteCopy(own) if own.starts_with("/opt/aegis-updates") => f.write_str(
                 "The node's private copy in /opt/aegis-updates/NODE was kept. Delete it last.",
             ),

@@ -147,6 +147,12 @@ pub trait ProcessManager: Send + Sync + 'static {
         None
     }
 
+    /// Returns the change that undoes a plan's edit of PM2's saved list, unless the running PM2 has
+    /// that edit too.
+    fn outdated_saved_entry(&self) -> BoxFuture<'_, Option<ServiceChange>> {
+        Box::pin(async { None })
+    }
+
     /// Returns the change that makes a reboot start the database, if it was saved as stopped.
     fn unsaved_start(&self) -> BoxFuture<'_, Option<ServiceChange>> {
         Box::pin(async { None })

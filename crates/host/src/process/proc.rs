@@ -15,7 +15,7 @@ use procfs::process::{Process, Stat};
 
 use super::idle;
 use super::socket_table::{self, Entry};
-use crate::installation::install::Install;
+use crate::installation::install::{Install, resolve};
 use crate::system::session::Owner;
 use crate::system::users;
 
@@ -77,16 +77,20 @@ pub fn open_executable(pid: u32) -> io::Result<File> {
 }
 
 /// Returns the path of the process's executable, without the ` (deleted)` suffix that the kernel
-/// adds once the file is replaced or removed.
+/// adds once the file is replaced or removed. If a link has replaced it, returns the link's target.
 ///
 /// systemd's `ExecPaths=` makes the file a mount point. Replacing the file detaches that mount, and
 /// the kernel then reports `/`. In that case, returns the file by which the process was started.
 pub fn executable_path(pid: u32) -> Option<PathBuf> {
     let path = fs::read_link(format!("/proc/{pid}/exe")).ok()?;
     let bytes = path.as_os_str().as_bytes();
-    let bytes = bytes.strip_suffix(b" (deleted)").unwrap_or(bytes);
-    if bytes != b"/" {
-        return Some(PathBuf::from(OsStr::from_bytes(bytes)));
+    let deleted = bytes.strip_suffix(b" (deleted)");
+    let path = PathBuf::from(OsStr::from_bytes(deleted.unwrap_or(bytes)));
+    if deleted.is_some() && path.is_symlink() {
+        return Some(resolve(&path));
+    }
+    if path != Path::new("/") {
+        return Some(path);
     }
     let program = execve_path(pid).or_else(|| command_line(pid)?.first().map(PathBuf::from))?;
     let path = fs::read_link(format!("/proc/{pid}/cwd"))

@@ -38,6 +38,7 @@ pub(crate) mod volatile;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use aegis_updates_core::advice::forecast::STRANDED_WRITES;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::carry::Carry;
 use aegis_updates_core::data::copy::CopyId;
@@ -66,6 +67,7 @@ use self::session::Session;
 use crate::adapter::Adapter;
 use crate::availability::readiness::ReadinessSwitch;
 use crate::cluster_link::ClusterLink;
+use crate::forecast::strands_writes;
 pub use crate::helper::listener::fence_marker;
 use crate::installation::install::Install;
 use crate::process::ProcessManager;
@@ -179,6 +181,7 @@ impl Protector {
                         outcome.notes.extend(notes.iter().map(ToString::to_string));
                     }
                 }
+                outcome.notes.extend(self.balancer_note().await);
                 outcome
             }
             DataEffect::Protect(task) => {
@@ -224,6 +227,12 @@ impl Protector {
             tracing::info!(effect = effect.name(), note);
         }
         Ok(outcome)
+    }
+
+    async fn balancer_note(&self) -> Option<String> {
+        let has_other_nodes = !self.link.peers().is_empty();
+        (has_other_nodes && strands_writes(&self.adapter, &self.readiness).await)
+            .then(|| STRANDED_WRITES.to_owned())
     }
 
     /// Runs the rehearsal, and records its result for display.

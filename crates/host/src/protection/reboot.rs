@@ -60,7 +60,10 @@ impl Protector {
         let reboot_notes = notes.iter().map(ToString::to_string);
         let forgotten = unprotected.iter().map(ToString::to_string);
         Ok(EffectOutput::Data(DataOutcome {
-            notes: reboot_notes.chain(forgotten).collect(),
+            notes: reboot_notes
+                .chain(forgotten)
+                .chain(self.balancer_note().await)
+                .collect(),
             outlook: notes.iter().map(RebootNote::outlook).max(),
             ..DataOutcome::default()
         }))

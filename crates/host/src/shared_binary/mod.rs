@@ -105,7 +105,7 @@ pub fn preview_warning(shared: &Path, neighbors: &[Neighbor]) -> Option<String> 
         .collect();
     (!names.is_empty()).then(|| {
         format!(
-            "{WARNING_START} {}, so a crash or a manual restart can then update these without data checks: {}",
+            "{WARNING_START} {}, so a crash, a reboot or a manual restart can then update these without data checks: {}",
             shared.display(),
             names.join(", ")
         )

@@ -125,6 +125,13 @@ pub fn adapter(config: &Config) -> Result<Arc<Adapter>, Error> {
     Ok(Arc::new(adapter))
 }
 
+/// Returns PM2's application `name`, with the configured ecosystem file.
+pub(crate) fn pm2(config: &Config, config_path: &Path, name: String, home: PathBuf) -> Pm2 {
+    let directory = DataDirectory::of(config).data_checks();
+    let file = config.database.ecosystem(config_path);
+    Pm2::new(name, home).with_ecosystem(file.map(|it| it.recorded_in(&directory)))
+}
+
 /// Builds the configured process manager, or detects one if none is configured. Blocking.
 pub(crate) fn process_manager(
     config: &Config,
@@ -173,11 +180,8 @@ pub(crate) fn process_manager(
                 .pm2_home
                 .or_else(|| default_pm2_home(database.user.as_deref()));
             let home = home.ok_or(Error::Pm2Home)?;
-            external(ExternalManager::new(
-                Pm2::new(selection.unit, home).with_ecosystem(database.ecosystem(config_path)),
-                install,
-                ledger,
-            ))
+            let pm2 = pm2(config, config_path, selection.unit, home);
+            external(ExternalManager::new(pm2, install, ledger))
         }
         Manager::Command => {
             let commands = database.commands.clone();

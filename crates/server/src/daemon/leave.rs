@@ -34,15 +34,7 @@ pub async fn leave(config: &Config, path: &Path) -> anyhow::Result<Departure> {
     let dirs = DataDirectory::of(config);
     let (identity, _lock) = Identity::lock_stopped(&dirs, &config.node.name)?;
     let install = config.database.install();
-    // This error's message already includes its cause.
-    let steps = hand_back::run(
-        service(&config.database),
-        config.database.ecosystem(path),
-        &install,
-    )
-    .await;
-    let steps = steps.map_err(anyhow::Error::msg)?;
-    stop_unit::remove(config.node.name.as_str()).await?;
+    let steps = hand_back(config, path).await?;
     // Delete the staged release and the unused release directories.
     binary::discard(&install).await?;
     // The empty set and 0 mean that no directory is protected and no spare ones are kept.
@@ -70,6 +62,22 @@ pub async fn leave(config: &Config, path: &Path) -> anyhow::Result<Departure> {
     })
 }
 
+/// Returns the database's service to the operator, and keeps the daemon's state. The daemon must not
+/// be running.
+pub async fn hand_back(config: &Config, path: &Path) -> anyhow::Result<Vec<Step>> {
+    let database = &config.database;
+    let steps = hand_back::run(
+        service(database),
+        database.ecosystem(path),
+        &database.install(),
+    )
+    .await;
+    // This error's message already includes its cause.
+    let steps = steps.map_err(anyhow::Error::msg)?;
+    stop_unit::remove(config.node.name.as_str()).await?;
+    Ok(steps)
+}
+
 fn service(database: &Database) -> Option<Relocation> {
     let unit = database.unit.clone()?;
     match database.manager? {
@@ -82,7 +90,7 @@ fn service(database: &Database) -> Option<Relocation> {
     }
 }
 
-/// Reports the departures of one host. Steps that differ only in their commands are listed once.
+/// Reports the departures of one host.
 pub fn describe(departures: &[Departure]) -> String {
     let removed = Vec::from_iter(departures.iter().map(|it| it.data_dir.to_string_lossy()));
     let mut text = format!(
@@ -102,16 +110,25 @@ pub fn describe(departures: &[Departure]) -> String {
             "\nKept the data copies in {copies}. They can hold records that the database no longer has."
         );
     }
-    let mut steps = Vec::from_iter(departures.iter().flat_map(|it| &it.steps));
+    if let Some(steps) = describe_steps(departures.iter().flat_map(|it| &it.steps)) {
+        text += &format!("\n\n{steps}");
+    }
+    text
+}
+
+/// Lists the steps of one host. Those that differ only in their commands are listed once.
+pub fn describe_steps<'a>(steps: impl IntoIterator<Item = &'a Step>) -> Option<String> {
+    let mut steps = Vec::from_iter(steps);
     steps.sort_by_key(|step| match step {
-        Step::Unlock(_) | Step::CheckShared { .. } => 0,
-        Step::DeleteCopy(_) => 2,
-        _ => 1,
+        Step::Unlock(_) => 0,
+        Step::Start(_) => 1,
+        Step::CheckShared { .. } => 2,
+        Step::KeepLink => 4,
+        Step::DeleteCopy(_) => 5,
+        _ => 3,
     });
     let steps = Vec::from_iter(steps.iter().map(ToString::to_string));
-    if !steps.is_empty() {
-        text += "\n\nTo manage the database by hand again:";
-    }
+    let mut text = "To manage the database by hand again:".to_owned();
     for (number, group) in
         (1..).zip(steps.chunk_by(|one, next| one.lines().next() == next.lines().next()))
     {
@@ -120,7 +137,7 @@ pub fn describe(departures: &[Departure]) -> String {
             text += &format!("\n{command}");
         }
     }
-    text
+    (!steps.is_empty()).then_some(text)
 }
 
 #[cfg(test)]

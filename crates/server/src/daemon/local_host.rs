@@ -27,7 +27,7 @@ use aegis_updates_host::binary::inspect::{Finding, InspectRequest, Inspector};
 use aegis_updates_host::binary::{Client, Error, free_space, published_digest, require_writable};
 use aegis_updates_host::cluster_link::Piece;
 use aegis_updates_host::executor::{HostPaths, SINGLE_BINARY_RELEASE};
-use aegis_updates_host::forecast::Forecaster;
+use aegis_updates_host::forecast::{Forecaster, strands_writes};
 use aegis_updates_host::process::ProcessManager;
 use aegis_updates_host::protection::catalog::Catalog;
 use aegis_updates_host::protection::preview::DataPreview;
@@ -194,6 +194,15 @@ impl LocalHost for DaemonHost {
         Box::pin(async move {
             let launch = async { self.forecaster()?.launch().await }.await;
             sources::towards(&database, launch.as_ref()).await
+        })
+    }
+
+    fn strands_writes(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            match &self.catalog {
+                Some(catalog) => strands_writes(&catalog.adapter, &self.readiness).await,
+                None => false,
+            }
         })
     }
 

@@ -20,6 +20,7 @@ use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
 use aegis_updates_host::binary::inspect::Inspector;
 use aegis_updates_host::cluster_link::ClusterLink;
 use aegis_updates_host::executor;
+use aegis_updates_host::installation::private_link;
 use aegis_updates_host::protection::catalog::Catalog;
 use aegis_updates_host::protection::preview::DataPreview;
 use aegis_updates_host::trust::Keyring;
@@ -73,6 +74,10 @@ pub struct Options {
     pub join: Option<JoinTicket>,
 }
 
+fn has_drain_hooks(config: &Config) -> bool {
+    !config.hooks.after_drain.is_empty() || !config.hooks.after_undrain.is_empty()
+}
+
 /// Runs the daemon until SIGTERM or SIGINT. It closes everything that it opened before returning.
 pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     let dirs = DataDirectory::of(&config);
@@ -81,6 +86,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     super::damage::check_before_start(&config)?;
     let mut identity = identity(&config, &options).await?;
     clone_check::check(&config, &identity).await?;
+    private_link::replace_with_copy(&config.database.install()).map_err(Error::Files)?;
     let is_claimed = ownership::claim(&config, &identity.cluster).map_err(Error::Marker)?;
     let adapter = host::adapter(&config).map_err(Error::Host)?;
     // The ledger is the host agent's durable record of its progress.
@@ -99,6 +105,9 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
         )
     };
 
+    if has_drain_hooks(&config) {
+        readiness_switch.record_drain_hooks();
+    }
     let has_rebooted = rotation_guard::hold_after_boot(&readiness_switch, &dirs.data_dir);
 
     // Start Raft, the background tasks and the listeners.
@@ -276,8 +285,7 @@ async fn start_control_plane(
         },
         neighbors: super::neighbors::of(config, config_path),
         clients_wait: config.database.clients_wait.unwrap_or(true),
-        has_drain_hooks: !config.hooks.after_drain.is_empty()
-            || !config.hooks.after_undrain.is_empty(),
+        has_drain_hooks: has_drain_hooks(config),
         database: host::database_endpoint(&config.database.address)
             .unwrap_or_default()
             .to_owned(),

@@ -22,24 +22,28 @@ pub async fn copy_running_binary(pid: u32, install_path: &Path) -> anyhow::Resul
 
 /// Atomically replaces `path` with the binary that process `pid` runs. Blocking.
 pub(crate) fn install_running_binary(pid: u32, path: &Path) -> Result<(), files::Error> {
+    proc::open_executable(pid)
+        .and_then(|running| install_copy(running, pid, path))
+        .map_err(io_context("copy the running binary to", path))
+}
+
+/// Atomically replaces `path` with a copy of `source`, a file in the mounts of process `pid`. Blocking.
+pub(crate) fn install_copy(mut source: File, pid: u32, path: &Path) -> io::Result<()> {
     let temporary = files::sibling_path(path, ".", ".copying");
-    let copy = || {
+    let mut copy = || {
         files::create_public_dirs(files::parent(path))?;
-        let mut running = proc::open_executable(pid)?;
-        let is_privileged = attributes::is_privileged(&running, path).map_err(io::Error::other)?;
-        if is_privileged && !is_trusted_mount(pid, &running)? {
+        let is_privileged = attributes::is_privileged(&source, path).map_err(io::Error::other)?;
+        if is_privileged && !is_trusted_mount(pid, &source)? {
             return Err(io::Error::other(UntrustedPrivileges));
         }
         let mut file = files::create_exclusive(&temporary, 0o600)?;
-        io::copy(&mut running, &mut file)?;
-        attributes::preserve(&running, &file, path).map_err(io::Error::other)?;
+        io::copy(&mut source, &mut file)?;
+        attributes::preserve(&source, &file, path).map_err(io::Error::other)?;
         // This also makes the new directories durable.
-        Ok(rustix::fs::syncfs(&file)?)
+        rustix::fs::syncfs(&file)?;
+        files::rename_durably(&temporary, path).map_err(|error| error.source)
     };
-    copy()
-        .map_err(io_context("copy the running binary to", path))
-        .and_then(|()| files::rename_durably(&temporary, path))
-        .inspect_err(|_| drop(std::fs::remove_file(&temporary)))
+    copy().inspect_err(|_| drop(std::fs::remove_file(&temporary)))
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -20,6 +20,7 @@ use super::latest::Latest;
 use super::{Executor, HostPaths};
 use crate::binary::install::running::install_running_binary;
 use crate::helper::Job;
+use crate::process::relocation::Relocation;
 use crate::process::{ProcessIdentity, RunningProcess, ServiceNeeds, proc};
 use crate::shared_binary::problem::{Cause, Problem};
 use crate::shared_binary::replace::{Part, Prepared, Replacement};
@@ -39,6 +40,8 @@ pub(super) struct Follower {
     /// Held for a whole pass.
     state: Mutex<State>,
     problem: watch::Sender<Option<Problem>>,
+    /// The last pass found no node of the file in a plan. They can belong to different clusters.
+    is_between_plans: watch::Sender<bool>,
 }
 
 #[derive(Default)]
@@ -64,6 +67,10 @@ impl Follower {
     pub fn problem(&self) -> Option<String> {
         Some(self.problem.borrow().as_ref()?.describe(&self.path))
     }
+
+    pub fn is_between_plans(&self) -> bool {
+        *self.is_between_plans.borrow()
+    }
 }
 
 impl Survey {
@@ -71,6 +78,11 @@ impl Survey {
         self.sharers
             .iter()
             .filter_map(|(_, it)| it.as_ref()?.updating_to)
+    }
+
+    fn has_plan(&self) -> bool {
+        let mut sharers = self.sharers.iter().flat_map(|(_, it)| it);
+        sharers.any(|it| it.is_in_plan || it.updating_to.is_some())
     }
 
     /// Returns the highest binary, and the first node that runs it.
@@ -131,6 +143,7 @@ impl Executor {
             neighbors,
             state: Mutex::default(),
             problem: watch::Sender::default(),
+            is_between_plans: watch::Sender::default(),
         });
         Self { follower, ..self }
     }
@@ -170,8 +183,10 @@ impl Executor {
         let Some(survey) = self.survey(follower, state, node, &latest).await? else {
             // Nothing can be started from a file that is missing.
             follower.problem.send_replace(None);
+            follower.is_between_plans.send_replace(false);
             return Ok(false);
         };
+        follower.is_between_plans.send_replace(!survey.has_plan());
         let refreshed = self.refresh_copy(&state.own.history).await;
         let decision = decide(survey.file, &survey.sharers, |it| {
             self.link.is_quarantined(it)
@@ -192,7 +207,7 @@ impl Executor {
             // An update repeats the move itself, and another query would slow down its restart.
             let is_covered = state.own.has_moved && state.own.updating_to.is_some();
             let mut result = if must_move && !is_covered {
-                self.move_for_shared(&latest).await
+                self.move_for_shared(&latest, survey.has_plan()).await
             } else {
                 Ok(())
             };
@@ -373,7 +388,7 @@ impl Executor {
         copied.await.map(|()| None).map_err(io_failure)
     }
 
-    async fn move_for_shared(&self, latest: &Latest) -> Result<(), Cause> {
+    async fn move_for_shared(&self, latest: &Latest, has_plan: bool) -> Result<(), Cause> {
         let _lock = self.service_lock.lock().await;
         let needs = self.needs().await.map_err(Cause::NotMoved)?;
         let Some(change) = self.unsaved_move(&needs).await else {
@@ -387,6 +402,11 @@ impl Executor {
         };
         if latest.updating_to().is_none() && current != self.installed().await.ok().flatten() {
             return Err(Cause::StaleCopy);
+        }
+        // Between plans, PM2's saved list names what a crash would start (R21).
+        let is_pm2 = matches!(needs.relocation, Some(Relocation::Pm2 { .. }));
+        if is_pm2 && needs.starts_shared && !has_plan {
+            return Ok(());
         }
         self.change_service(change).await.map_err(Cause::NotMoved)
     }

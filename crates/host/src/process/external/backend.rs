@@ -13,7 +13,7 @@ use crate::process::launch::Launch;
 use crate::process::launch_inputs::LaunchInputs;
 use crate::process::relocation::Relocation;
 use crate::process::systemd::stop_guard::StopGuard;
-use crate::process::{Declared, Error, ServiceChange};
+use crate::process::{Declared, Error, ProcessIdentity, ServiceChange};
 
 /// The operations that `ExternalManager` needs from a specific process manager.
 pub trait ServiceBackend: Send + Sync + 'static {
@@ -87,6 +87,15 @@ pub trait ServiceBackend: Send + Sync + 'static {
         None
     }
 
+    /// See `ProcessManager::outdated_saved_entry`.
+    fn outdated_saved_entry<'a>(
+        &'a self,
+        _install: &'a Install,
+        _process: Option<ProcessIdentity>,
+    ) -> BoxFuture<'a, Option<ServiceChange>> {
+        Box::pin(async { None })
+    }
+
     /// See `ProcessManager::declared`.
     fn declared<'a>(
         &'a self,
@@ -155,6 +164,8 @@ pub struct ServiceStatus {
     pub drift: Option<String>,
     /// Why the manager cannot safely stop the database and keep it stopped.
     pub stop_blocker: Option<String>,
+    /// `ServiceBackend::stop` could kill the database while it saves, but `restart` cannot.
+    pub(in crate::process) kills_early: bool,
     /// What a plan can add to the service because of `stop_blocker`, and has not added yet.
     pub(in crate::process) missing_guard: Option<StopGuard>,
     /// The number of automatic restarts since the manager last reset its counter.
@@ -184,6 +195,7 @@ impl ServiceStatus {
             last_exit: None,
             drift: None,
             stop_blocker: None,
+            kills_early: false,
             missing_guard: None,
             restart_count: 0,
             is_start_pending: false,

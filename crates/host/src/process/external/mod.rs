@@ -7,7 +7,8 @@
 //! stopped the service.
 //!
 //! The daemon stops the database through the manager instead if it must stay down, or if the
-//! manager does not restart it automatically.
+//! manager does not restart it automatically. If such a stop could cut the database's save short,
+//! the start lock keeps the database down until it has exited and the manager can be told to stop.
 
 mod backend;
 mod commands;
@@ -138,6 +139,11 @@ impl ProcessManager for ExternalManager {
 
     fn pending_cleanup(&self) -> Option<ServiceChange> {
         self.backend.pending_cleanup()
+    }
+
+    fn outdated_saved_entry(&self) -> BoxFuture<'_, Option<ServiceChange>> {
+        self.backend
+            .outdated_saved_entry(&self.install, self.cached_process())
     }
 
     fn unsaved_start(&self) -> BoxFuture<'_, Option<ServiceChange>> {

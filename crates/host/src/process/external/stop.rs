@@ -5,12 +5,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::stop_record::StopKind;
-use super::{EXIT_POLL_INTERVAL, ExternalManager};
+use super::{EXIT_POLL_INTERVAL, ExternalManager, ServiceStatus};
+use crate::installation::start_lock;
 use crate::process::systemd::stop_guard::StopGuard;
 use crate::process::{
     Error, ProcessIdentity, ProcessManager as _, StopMethod, StopSignal, subprocess,
 };
-use crate::storage::files::io_context;
+use crate::storage::files::{self, io_context};
 
 impl ExternalManager {
     /// See `ProcessManager::stop`.
@@ -33,8 +34,18 @@ impl ExternalManager {
             };
         };
         let started = Instant::now();
-        if stays_down || self.stop_method.command.is_empty() {
-            self.request_stop(identity, stop_timeout, stays_down)
+        let status = self.refresh_status().await?;
+        let relies_on_lock = self.relies_on_lock(&status, stays_down);
+        if relies_on_lock {
+            let install = self.install.clone();
+            let locked = files::run_blocking(move || start_lock::lock(&install)).await;
+            locked.map_err(Error::Io)?;
+        }
+        let is_stopped_by_manager = stays_down && !relies_on_lock;
+        // After a hook, the manager would start the shared binary, which is never locked.
+        let must_move = relies_on_lock && self.starts_shared(&status);
+        if is_stopped_by_manager || must_move || self.stop_method.command.is_empty() {
+            self.request_stop(identity, stop_timeout, is_stopped_by_manager)
                 .await?;
         } else {
             self.run_stop_hook(identity, stop_timeout).await?;
@@ -48,7 +59,23 @@ impl ExternalManager {
         let on_timeout = |_| Error::StillStopping {
             timeout: stop_timeout,
         };
-        timeout(time_left, wait_for_exit).await.map_err(on_timeout)
+        timeout(time_left, wait_for_exit)
+            .await
+            .map_err(on_timeout)?;
+        // This cancels the automatic restart. It would kill a wrapper that is still cleaning up.
+        if relies_on_lock && status.pid == Some(identity.pid) {
+            self.backend.stop().await?;
+        }
+        Ok(())
+    }
+
+    /// Whether the start lock must keep the database down, because the manager's own stop could cut
+    /// the save short. A restart by the manager also ends that way, because only the start of a
+    /// stopped service undoes all of its longer timeout.
+    fn relies_on_lock(&self, status: &ServiceStatus, stays_down: bool) -> bool {
+        let is_restarted_by_manager =
+            !status.auto_restart || self.starts_shared(status) || self.has_edit();
+        status.kills_early && (stays_down || is_restarted_by_manager)
     }
 
     /// Runs the `stop` hook. Unlike a signal, it can fail, so every attempt runs it again.
@@ -86,7 +113,7 @@ impl ExternalManager {
                 return Ok(());
             }
         }
-        let status = self.refresh_status().await?;
+        let status = self.known_status().await?;
         // The plan failed to extend the timeout, so systemd could kill the database.
         let is_unguarded = status.missing_guard == Some(StopGuard::LongerTimeout);
         if is_unguarded && stays_down {
@@ -138,6 +165,7 @@ impl ExternalManager {
 
     /// See `ProcessManager::forget_overdue_stop`.
     pub(super) async fn remove_overdue_record(&self, stays_down: bool) -> Result<(), Error> {
+        let stays_down = stays_down && !self.known_status().await?.kills_early;
         match self.stop_record.unconfirmed().await {
             Some(_) if self.backend.would_signal_again().await? => Ok(()),
             Some(kind) if kind == StopKind::new(stays_down) => self.stop_record.remove().await,

@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use aegis_updates_core::settings::Edit;
 use rustix::fs::{Access, AtFlags, FlockOperation, Mode, OFlags, flock};
@@ -33,7 +33,7 @@ fn other_user(owner: &Owner) -> Option<&Owner> {
 }
 
 /// Returns the saved entries of application `name`, if they can be read. Blocking.
-fn saved_entries(home: &Path, name: &str) -> Option<Vec<Value>> {
+pub(super) fn saved_entries(home: &Path, name: &str) -> Option<Vec<Value>> {
     let daemon = pm2_daemon(home)?;
     let mut saved = Vec::new();
     for file in FILES {
@@ -48,8 +48,13 @@ fn saved_entries(home: &Path, name: &str) -> Option<Vec<Value>> {
     Some(saved)
 }
 
+/// Returns when each file was last written. Blocking.
+pub(super) fn modified(home: &Path) -> [Option<SystemTime>; 2] {
+    FILES.map(|file| home.join(file).metadata().ok()?.modified().ok())
+}
+
 /// Returns the programs in the saved entries of application `name`, if they can be read. Blocking.
-pub(crate) fn saved_programs(home: &Path, name: &str) -> Option<Vec<PathBuf>> {
+fn saved_programs(home: &Path, name: &str) -> Option<Vec<PathBuf>> {
     let program = |entry: &Value| entry["pm_exec_path"].as_str().map(PathBuf::from);
     let entries = saved_entries(home, name)?;
     Some(entries.iter().filter_map(program).collect())
@@ -165,7 +170,7 @@ pub(crate) async fn save_edit(app: &App, edit: &Edit) -> Result<(), ChangeError>
     edit_files(&app.home, &app.name, |entry| stored::apply(entry, edit)).await
 }
 
-async fn edit_files(
+pub(super) async fn edit_files(
     home: &Path,
     name: &str,
     change: impl Fn(&mut Value),
@@ -269,8 +274,8 @@ mod tests {
         edit(&path, "a", |it| relocate(it, &install)).unwrap();
         let saved: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
         let moved = json!({
-            "name": "a", "pm_exec_path": "/own/db", "kill_timeout": 300_000,
-            "env": {"A": "1", "pm_exec_path": "/own/db", "kill_timeout": 300_000},
+            "name": "a", "pm_exec_path": "/own/db",
+            "env": {"A": "1", "pm_exec_path": "/own/db"},
         });
         assert_eq!(saved, json!([moved, entry("b")]));
 

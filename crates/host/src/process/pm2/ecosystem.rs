@@ -15,9 +15,11 @@ use tokio::time::timeout;
 
 use super::{App, pm2_daemon};
 use crate::process::launch::Launch;
-use crate::storage::{files, guarded};
+use crate::storage::{files, guarded, json_file};
 use crate::system::output;
 
+/// In the helper's directory, the evaluation with which later ones are compared.
+pub(crate) const BASELINE_FILE: &str = "ecosystem.json";
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 /// PM2 does not record an application's file, so `find` tries these names.
 const USUAL_NAMES: [&str; 12] = [
@@ -41,6 +43,8 @@ pub struct EcosystemFile {
     pub path: PathBuf,
     /// Where `adopt` stores its evaluation.
     pub adopted: PathBuf,
+    /// Where the daemon stores the evaluation with which later ones are compared.
+    recorded: Option<PathBuf>,
     /// The `NAME` of `pm2 start --env NAME`, if it is configured. Empty for no section.
     pub env: Option<String>,
 }
@@ -91,7 +95,30 @@ impl EcosystemFile {
             env,
             path,
             adopted: config.with_extension("ecosystem"),
+            recorded: None,
         }
+    }
+
+    /// Sets the directory of the data checks, which has the daemon's own baseline.
+    pub fn recorded_in(self, directory: &Path) -> Self {
+        Self {
+            recorded: Some(directory.join(BASELINE_FILE)),
+            ..self
+        }
+    }
+
+    /// Returns the daemon's own baseline, or the one from `adopt` if the daemon has recorded none.
+    /// Blocking.
+    ///
+    /// An unreadable baseline is an error. Comparing with an older one, or with none, would miss edits
+    /// and then record the edited file as the baseline.
+    pub(crate) fn baseline(&self) -> Result<Option<Evaluation>, files::Error> {
+        for path in self.recorded.iter().chain([&self.adopted]) {
+            if let Some(baseline) = json_file::read(path)? {
+                return Ok(Some(baseline));
+            }
+        }
+        Ok(None)
     }
 }
 

@@ -9,9 +9,13 @@ mod daemon;
 pub(super) mod dump;
 pub mod ecosystem;
 pub(crate) mod edits;
+mod kill_timeout;
 mod log;
 mod recreate;
+#[cfg(test)]
+mod released_files;
 mod rpc;
+pub(super) mod saved_entry;
 mod stored;
 
 use std::path::{Path, PathBuf};
@@ -21,7 +25,7 @@ use aegis_updates_core::settings::Edit;
 use futures_util::future::BoxFuture;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Map, Value};
+use serde_json::Value;
 use tokio::process::Command;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -39,15 +43,13 @@ use super::launch::Launch;
 use super::launch_inputs::LaunchInputs;
 use super::relocation::Relocation;
 use super::systemd::shell_quote;
-use super::{Declared, Error, proc};
+use super::{Declared, Error, ProcessIdentity, ServiceChange, proc};
 use crate::installation::install::Install;
 use crate::storage::files;
 
 /// Running `pm2` costs a large fraction of a CPU second, so its status is cached for a long time.
 /// In between, the process is checked through `/proc`.
 const STATUS_CACHE_TTL: Duration = Duration::from_secs(600);
-/// The shortest safe `kill_timeout`. The database may need this long to save its data.
-const MIN_KILL_TIMEOUT_MS: u64 = 300_000;
 
 /// What Node.js prints when it runs with `--jitless`.
 const JITLESS_WARNING: &str = "Warning: disabling flag";
@@ -60,6 +62,8 @@ pub struct Pm2 {
     /// The `PM2_HOME` directory.
     home: PathBuf,
     ecosystem: Option<EcosystemFile>,
+    /// What the saved list was last found to agree with.
+    compared: watch::Sender<Option<saved_entry::Revision>>,
     /// When `pm2 jlist` last worked.
     listed_at: watch::Sender<Option<Instant>>,
 }
@@ -81,9 +85,7 @@ struct Pm2Env {
     /// A boolean or a list of directories.
     #[serde(default)]
     watch: Value,
-    /// PM2 stores these as they were written in the ecosystem file, so they can be strings.
-    #[serde(default)]
-    kill_timeout: Value,
+    /// PM2 stores this as it was written in the ecosystem file, so it can be a string.
     #[serde(default)]
     restart_delay: Value,
     /// The current delay under `exp_backoff_restart_delay`.
@@ -106,24 +108,13 @@ fn as_number(value: &Value) -> Option<u64> {
     value.as_u64().or_else(|| value.as_str()?.parse().ok())
 }
 
-/// Returns the settings that move an application to `program` and let it save its data at a stop.
-/// They also belong in its `env`, which PM2 copies over the settings at every start.
-fn relocated_settings(program: &Path, kill_timeout: &Value) -> Map<String, Value> {
-    let kill_timeout = as_number(kill_timeout)
-        .unwrap_or(0)
-        .max(MIN_KILL_TIMEOUT_MS);
-    Map::from_iter([
-        ("pm_exec_path".to_owned(), program.to_string_lossy().into()),
-        ("kill_timeout".to_owned(), kill_timeout.into()),
-    ])
-}
-
 impl Pm2 {
     pub fn new(name: String, home: PathBuf) -> Self {
         Self {
             name,
             home,
             ecosystem: None,
+            compared: watch::Sender::default(),
             listed_at: watch::Sender::default(),
         }
     }
@@ -167,9 +158,14 @@ impl Pm2 {
         let (app, daemon) = self.listed().await?;
         let result = match verb {
             "stop" => rpc::stop(&self.home, daemon, app.pm_id).await,
-            _ => rpc::restart(&self.home, daemon, (app.pm_id, app.pid), Map::new()).await,
+            _ => self.send_restart(&app, daemon, app.pm2_env.clone()).await,
         };
+        let could_cut_save =
+            verb == "restart" && app.has_process() && kill_timeout::is_short(&app.pm2_env);
         let result = match result {
+            Err(error) if could_cut_save => {
+                Err(self.error(format!("failed to request the restart: {error}")))
+            }
             // The command explains a refusal, and may work where the socket does not.
             Err(error) if error.kind() != std::io::ErrorKind::TimedOut => self
                 .run_pm2(self.pm2_command(&[verb, &self.name]).await?)
@@ -226,7 +222,11 @@ impl Pm2 {
 
     fn parse_process_list(&self, output: &str) -> Result<ServiceStatus, Error> {
         let entry: ProcessEntry = self.find_entry(output)?;
-        Ok(entry.into_status(&pm2_shell_command(&self.home)))
+        let listed: stored::Listed = self.find_entry(output)?;
+        Ok(ServiceStatus {
+            kills_early: kill_timeout::is_short(&listed.pm2_env),
+            ..entry.into_status(&pm2_shell_command(&self.home))
+        })
     }
 
     fn find_entry<T: DeserializeOwned>(&self, output: &str) -> Result<T, Error> {
@@ -255,7 +255,6 @@ impl ProcessEntry {
             pm_exec_path,
             autorestart,
             watch,
-            kill_timeout,
             restart_delay,
             prev_restart_delay,
             exit_code,
@@ -275,26 +274,14 @@ impl ProcessEntry {
             _ => ServiceState::Up,
         };
         let watches_files = !matches!(watch, Value::Null | Value::Bool(false));
-        // PM2's default `kill_timeout` is 1,600 ms.
-        let kills_early = as_number(&kill_timeout).unwrap_or(1_600) < MIN_KILL_TIMEOUT_MS;
         let name = shell_quote(&self.name);
-        let stop_blocker = kills_early.then(|| {
-            format!(
-                "PM2 could kill the database while it is saving data; run `{pm2} restart {name} --kill-timeout {MIN_KILL_TIMEOUT_MS}`. {DRAIN_FIRST}"
-            )
-        });
         // Drift is a setting that makes a restart unsafe, so that it needs an operator's consent.
-        let drift = match (watches_files, kills_early && !autorestart) {
-            (true, _) => Some(format!(
+        let drift = watches_files.then(|| {
+            format!(
                 "PM2 watches the database's files and would restart it as soon as the binary is replaced; run \
                  `{pm2} restart {name} --watch` to turn watching off. {DRAIN_FIRST}"
-            )),
-            (_, true) => Some(format!(
-                "PM2 does not restart the database automatically and could kill it while it is saving data; enable \
-                 autorestart, or run `{pm2} restart {name} --kill-timeout {MIN_KILL_TIMEOUT_MS}`. {DRAIN_FIRST}"
-            )),
-            _ => None,
-        };
+            )
+        });
         ServiceStatus {
             pid,
             state,
@@ -313,7 +300,8 @@ impl ProcessEntry {
                 .filter(|code| *code != 0)
                 .map(|code| format!("exit status {code}")),
             drift,
-            stop_blocker,
+            stop_blocker: None,
+            kills_early: false,
             missing_guard: None,
             restart_count: restart_time,
             is_start_pending: false,
@@ -393,6 +381,14 @@ impl ServiceBackend for Pm2 {
         Some(Relocation::Pm2 { name, home })
     }
 
+    fn outdated_saved_entry<'a>(
+        &'a self,
+        install: &'a Install,
+        process: Option<ProcessIdentity>,
+    ) -> BoxFuture<'a, Option<ServiceChange>> {
+        Box::pin(self.find_outdated_entry(install, process))
+    }
+
     fn declared<'a>(
         &'a self,
         install: &'a Install,
@@ -444,7 +440,9 @@ mod tests {
     fn parses_process_list_and_reports_unsafe_settings() {
         let pm2 = Pm2::new("db".to_owned(), PathBuf::from("/srv/.pm2"));
         let list = |settings: &str| {
-            format!(">>>> out of date\n[{{\"name\":\"db\",\"pid\":7,\"pm2_env\":{{{settings}}}}}]")
+            format!(
+                ">>>> out of date\n[{{\"name\":\"db\",\"pm_id\":0,\"pid\":7,\"pm2_env\":{{{settings}}}}}]"
+            )
         };
         let status_of = |settings: &str| pm2.parse_process_list(&list(settings)).unwrap();
         let online_status = status_of(
@@ -461,7 +459,8 @@ mod tests {
             launch_inputs: LaunchInputs::default(),
             last_exit: None,
             drift: None,
-            stop_blocker: status_of("\"status\":\"online\"").stop_blocker,
+            stop_blocker: None,
+            kills_early: true,
             missing_guard: None,
             restart_count: 4,
             is_start_pending: false,
@@ -469,11 +468,7 @@ mod tests {
             command_pid: Some(7),
             stop_command_group: None,
         };
-        assert!(expected.stop_blocker.is_some());
-        assert_eq!(
-            status_of("\"status\":\"online\",\"kill_timeout\":300000").stop_blocker,
-            None
-        );
+        assert!(!status_of("\"status\":\"online\",\"kill_timeout\":300000").kills_early);
         assert_eq!(online_status, expected);
         assert_eq!(
             status_of("\"status\":\"waiting restart\"").state,
@@ -486,16 +481,16 @@ mod tests {
         let drift = status_of("\"status\":\"online\",\"watch\":[\".\"]").drift;
         assert!(drift.unwrap().contains("--watch"));
         let drift = status_of("\"status\":\"online\",\"autorestart\":false").drift;
-        assert!(drift.unwrap().contains("--kill-timeout"));
+        assert_eq!(drift, None);
         assert!(pm2.parse_process_list("[]").is_err());
     }
 
     #[test]
     fn suggested_commands_quote_the_name() {
         let pm2 = Pm2::new("my db".to_owned(), PathBuf::from("/srv/.pm2"));
-        let status = pm2.parse_process_list(r#"[{"name":"my db","pm2_env":{"status":"online"}}]"#);
-        let blocker = status.unwrap().stop_blocker;
-        for command in [blocker, pm2.start_command(), Some(pm2.log_command())] {
+        let list = r#"[{"name":"my db","pm_id":0,"pm2_env":{"status":"online","watch":true}}]"#;
+        let drift = pm2.parse_process_list(list).unwrap().drift;
+        for command in [drift, pm2.start_command(), Some(pm2.log_command())] {
             assert!(command.unwrap().contains(" 'my db'"));
         }
     }
@@ -504,11 +499,11 @@ mod tests {
     fn odd_settings_do_not_break_the_process_list() {
         let pm2 = Pm2::new("db".to_owned(), PathBuf::from("/srv/.pm2"));
         let list = r#"[{"name":"web","pm2_env":{"status":"online","kill_timeout":"5s","autorestart":"no"}},
-            {"name":"db","pid":7,"pm2_env":{"status":"online","kill_timeout":"300000","restart_delay":"2000"}}]"#;
+            {"name":"db","pm_id":1,"pid":7,"pm2_env":{"status":"online","kill_timeout":"300000","restart_delay":"2000"}}]"#;
         let status = pm2.parse_process_list(list).unwrap();
         assert_eq!(
-            (status.stop_blocker, status.restart_delay),
-            (None, Duration::from_secs(2))
+            (status.kills_early, status.restart_delay),
+            (false, Duration::from_secs(2))
         );
     }
 
@@ -532,8 +527,9 @@ mod tests {
             ("stopped", "0", ServiceState::Stopped),
             ("online", "null", ServiceState::Failed),
         ] {
-            let list =
-                format!(r#"[{{"name":"db","pid":{pid},"pm2_env":{{"status":"{status}"}}}}]"#);
+            let list = format!(
+                r#"[{{"name":"db","pm_id":0,"pid":{pid},"pm2_env":{{"status":"{status}"}}}}]"#
+            );
             assert_eq!(pm2.parse_process_list(&list).unwrap().state, state);
         }
     }

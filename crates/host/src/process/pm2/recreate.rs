@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use super::advice::shell_prefix;
 use super::ecosystem::{self, EcosystemFile, Evaluation};
 use super::edits::Comparison;
-use super::{App, Pm2, StoredApp};
+use super::{App, Pm2, StoredApp, kill_timeout};
 use crate::installation::install::{Install, resolve};
 use crate::process::systemd::shell_quote;
 use crate::storage::files;
@@ -73,9 +73,9 @@ impl Recreation {
             stops_safely: stored
                 .settings
                 .variables
-                .get("kill_timeout")
+                .get(kill_timeout::KEY)
                 .and_then(|it| it.parse().ok())
-                >= Some(super::MIN_KILL_TIMEOUT_MS),
+                >= Some(kill_timeout::SAFE_MS),
             app: stored.app.clone(),
             directory: directory.map(Path::to_owned),
             env: env.map(str::to_owned),
@@ -124,6 +124,11 @@ impl Recreation {
         }
     }
 
+    /// Returns the absolute path of the program that the file names, if it is known.
+    pub(crate) fn script(&self) -> Option<&Path> {
+        self.script.as_deref().filter(|it| it.is_absolute())
+    }
+
     /// Returns what the operator must supply, as words that follow "run".
     pub(crate) fn conditions(&self) -> String {
         match (&self.directory, self.inherited.join(", ").as_str()) {
@@ -160,7 +165,7 @@ impl fmt::Display for Recreation {
         if !self.stops_safely {
             check += &format!(
                 " && pm2 restart {name} --kill-timeout {}",
-                super::MIN_KILL_TIMEOUT_MS
+                kill_timeout::SAFE_MS
             );
         }
         let steps = format!(

@@ -3,6 +3,7 @@
 //! An entry has each variable twice: at its top level, from which the process gets it, and in `env`,
 //! which PM2 copies to the top level at every start. The saved process list has the same form.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_core::settings::{Edit, Settings};
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::ecosystem::EcosystemFile;
-use super::{Pm2, pm2_daemon, relocated_settings, rpc};
+use super::{Pm2, kill_timeout, pm2_daemon, rpc};
 use crate::installation::install::Install;
 use crate::process::Error;
 use crate::process::launch::Launch;
@@ -36,7 +37,14 @@ pub struct StoredApp {
 pub(super) struct Listed {
     pub pm_id: u64,
     pub pid: Option<u32>,
-    pm2_env: Value,
+    pub pm2_env: Value,
+}
+
+impl Listed {
+    /// Whether a restart request may have to stop a process.
+    pub fn has_process(&self) -> bool {
+        self.pid.is_some_and(|pid| pid != 0)
+    }
 }
 
 impl StoredApp {
@@ -85,26 +93,69 @@ impl Pm2 {
             let settings = settings_of(entry);
             settings.with(edit) == settings && program.is_none_or(|it| it == program_of(entry))
         };
-        let (
-            Listed {
-                pm_id,
-                pid,
-                pm2_env: stored,
-            },
-            daemon,
-        ) = self.listed().await?;
-        if is_done(&stored) {
+        let (listed, daemon) = self.listed().await?;
+        if is_done(&listed.pm2_env) {
             return Ok(false);
         }
-        let mut changed = stored.clone();
-        set_program(&mut changed, program.unwrap_or(program_of(&stored)));
+        let mut changed = listed.pm2_env.clone();
+        if let Some(program) = program {
+            set_program(&mut changed, program);
+        }
         apply(&mut changed, edit);
-        let sent = rpc::restart(&self.home, daemon, (pm_id, pid), changes(&stored, &changed)).await;
+        let sent = self.send_restart(&listed, daemon, changed).await;
         match sent {
             _ if is_done(&self.listed().await?.0.pm2_env) => Ok(true),
             Ok(()) => Err(self.error("PM2 kept the previous path or settings".to_owned())),
             Err(error) => Err(self.error(format!("failed to request the restart: {error}"))),
         }
+    }
+
+    /// Restarts the application with the settings of `entry`. Its next process has the operator's
+    /// `kill_timeout`, and the current one gets the time to save its data.
+    pub(super) async fn send_restart(
+        &self,
+        listed: &Listed,
+        daemon: u32,
+        mut entry: Value,
+    ) -> io::Result<()> {
+        if let Some(value) = self.operators_kill_timeout(&entry).await {
+            kill_timeout::set(&mut entry, value);
+        }
+        if listed.has_process() {
+            kill_timeout::raise_for_stop(&mut entry);
+        }
+        let settings = changes(&listed.pm2_env, &entry);
+        rpc::restart(&self.home, daemon, (listed.pm_id, listed.pid), settings).await
+    }
+
+    /// Returns `None` if an earlier release has overwritten the value, and no ecosystem file is known.
+    async fn operators_kill_timeout(&self, entry: &Value) -> Option<Value> {
+        if !kill_timeout::was_overwritten(entry) {
+            return Some(kill_timeout::of(entry).clone());
+        }
+        let file = self.ecosystem.clone()?;
+        let baseline = files::run_blocking(move || file.baseline()).await.ok()??;
+        let declared = baseline.other.get(kill_timeout::KEY);
+        Some(declared.and_then(|it| it.parse::<u64>().ok()).into())
+    }
+
+    /// Returns a warning while the application has the `kill_timeout` of an earlier release.
+    pub async fn kill_timeout_warning(&self) -> Option<String> {
+        let entry = self.listed().await.ok()?.0.pm2_env;
+        if !kill_timeout::was_overwritten(&entry) {
+            return None;
+        }
+        let remedy = match self.operators_kill_timeout(&entry).await {
+            Some(_) => "The node's next planned restart restores the ecosystem file's value",
+            None => {
+                "Set `database.ecosystem_file` and restart the daemon. The node's next planned restart then \
+                 restores that file's value"
+            }
+        };
+        Some(format!(
+            "an earlier release raised PM2's kill_timeout to five minutes, so `pm2 restart` can wait that long \
+             for a stalled client. {remedy}"
+        ))
     }
 }
 
@@ -137,9 +188,8 @@ fn settings_of(entry: &Value) -> Settings {
 }
 
 pub(super) fn set_program(entry: &mut Value, program: &Path) {
-    for (key, value) in relocated_settings(program, &entry["kill_timeout"]) {
-        set(entry, &key, Some(&value));
-    }
+    let path = Value::from(program.to_string_lossy());
+    set(entry, "pm_exec_path", Some(&path));
 }
 
 pub(super) fn apply(entry: &mut Value, edit: &Edit) {
@@ -153,7 +203,7 @@ pub(super) fn apply(entry: &mut Value, edit: &Edit) {
     }
 }
 
-fn set(entry: &mut Value, key: &str, value: Option<&Value>) {
+pub(super) fn set(entry: &mut Value, key: &str, value: Option<&Value>) {
     for place in ["", "/env"] {
         if let Some(Value::Object(map)) = entry.pointer_mut(place) {
             match value {

@@ -209,6 +209,7 @@ fn service_status(unit: &str, properties: &Properties, processes: UnitProcesses)
         drift: unsafe_restart.or_else(changes),
         launch_inputs: processes.launch_inputs,
         stop_blocker,
+        kills_early: false,
         missing_guard,
         restart_count: properties.get("NRestarts").parse().unwrap_or(0),
         last_exit: properties.last_exit(),

@@ -1,7 +1,5 @@
 //! Keeps the evaluation of an ecosystem file with which later ones are compared.
 
-use std::path::Path;
-
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::settings::{Edit, FileEdit};
 
@@ -10,16 +8,13 @@ use super::next::Source;
 use crate::helper::Job;
 use crate::process::Declared;
 use crate::process::launch::Launch;
-use crate::process::pm2::ecosystem::{Evaluation, EvaluationError};
+use crate::process::pm2::ecosystem::{BASELINE_FILE, Evaluation, EvaluationError};
 use crate::process::pm2::edits::Comparison;
 use crate::process::pm2::{Recreation, StoredApp};
 use crate::protection::Protector;
 use crate::protection::launcher::Helper;
-use crate::storage::files::{self, run_blocking};
+use crate::storage::files::run_blocking;
 use crate::storage::json_file;
-
-/// In the helper's directory, the evaluation with which later ones are compared.
-const BASELINE_FILE: &str = "ecosystem.json";
 
 pub(super) async fn find_edit(
     stored: &StoredApp,
@@ -29,7 +24,7 @@ pub(super) async fn find_edit(
     let Some(file) = stored.ecosystem.clone() else {
         return Err(Note::NoFile(Recreation::new(stored, None, None).into()));
     };
-    let path = file.path;
+    let path = file.path.clone();
     let failed = |why| Note::NotEvaluated {
         path: path.clone(),
         why,
@@ -37,8 +32,8 @@ pub(super) async fn find_edit(
     let job = Job::EvaluateEcosystem(app.clone(), path.clone(), stored.settings.variables.clone());
     let current: Result<Evaluation, EvaluationError> = helper.run(job).await.map_err(failed)?;
     let current = current.map_err(|why| failed(Unknown::unavailable(why.to_string())))?;
-    let own = helper.directory.join(BASELINE_FILE);
-    let baseline = run_blocking(move || read_baseline(&own, &file.adopted)).await;
+    let recorded = file.clone().recorded_in(&helper.directory);
+    let baseline = run_blocking(move || recorded.baseline()).await;
     let baseline = baseline.map_err(Note::UnreadableBaseline)?;
     let earlier = baseline.clone().unwrap_or_else(|| current.clone());
     let comparison = Comparison {
@@ -82,17 +77,6 @@ pub(super) async fn find_edit(
     Ok((source, found.edit, notes.into_iter().flatten().collect()))
 }
 
-/// Returns the daemon's own baseline, or the one from `adopt` if the daemon has recorded none.
-///
-/// An unreadable baseline is an error. Comparing with an older one, or with none, would miss edits
-/// and then record the edited file as the baseline.
-fn read_baseline(own: &Path, adopted: &Path) -> Result<Option<Evaluation>, files::Error> {
-    match json_file::read(own)? {
-        Some(baseline) => Ok(Some(baseline)),
-        None => json_file::read(adopted),
-    }
-}
-
 pub(super) async fn set_baseline(helper: &Helper, evaluation: &Evaluation) -> Result<(), Unknown> {
     let (path, evaluation) = (helper.directory.join(BASELINE_FILE), evaluation.clone());
     Ok(run_blocking(move || json_file::write(&path, &evaluation)).await?)
@@ -125,12 +109,16 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+    use crate::process::pm2::ecosystem::EcosystemFile;
 
     #[test]
     fn damaged_baseline_is_an_error_until_it_is_deleted() {
         let directory = tempfile::tempdir().unwrap();
-        let [own, adopted] = ["own", "adopted"].map(|name| directory.path().join(name));
-        let read = || read_baseline(&own, &adopted).map_err(|error| error.path);
+        let config = directory.path().join("db.toml");
+        let file =
+            EcosystemFile::new("/apps.js".into(), None, &config).recorded_in(directory.path());
+        let (own, adopted) = (directory.path().join(BASELINE_FILE), file.adopted.clone());
+        let read = || file.baseline().map_err(|error| error.path);
         let intact = from_value::<Evaluation>(json!({"settings": {"arguments": [], "variables": {}}, "other": {}, "profiles": {}, "computed": []})).unwrap();
         assert!(read() == Ok(None));
         for (damaged, other) in [(&own, &adopted), (&adopted, &own)] {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use aegis_updates_api::member::Preview;
 use aegis_updates_api::preview::deduct_skipped_waits;
-use aegis_updates_core::advice::forecast::Forecast;
+use aegis_updates_core::advice::forecast::{Forecast, STRANDED_WRITES};
 use aegis_updates_core::base::version::Cluster;
 use aegis_updates_core::plans::spec::{Kind, Spec};
 use aegis_updates_core::state_machine::state::State;
@@ -18,6 +18,8 @@ use crate::control::peers::{client, wire};
 
 /// Limits the counts that previews cause, because even a read-only user can request one.
 const FORECAST_LIFETIME: Duration = Duration::from_secs(1);
+/// Short, because it follows the other checks of a preview.
+const BALANCER_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Limits how often health samples search for the database's process.
 const STORAGE_LIFETIME: Duration = Duration::from_secs(20);
 
@@ -25,6 +27,7 @@ const STORAGE_LIFETIME: Duration = Duration::from_secs(20);
 pub(super) struct Caches {
     forecast: Cache<Forecast>,
     is_in_memory: Cache<bool>,
+    strands_writes: Cache<bool>,
 }
 
 #[derive(Default)]
@@ -61,6 +64,37 @@ impl MemberService {
         cache
             .get(STORAGE_LIFETIME, self.local_host.is_in_memory())
             .await
+    }
+
+    pub async fn strands_writes(&self) -> bool {
+        let cache = &self.forecasts.strands_writes;
+        let strands = cache.get(FORECAST_LIFETIME, self.local_host.strands_writes());
+        timeout(BALANCER_TIMEOUT, strands).await.unwrap_or(false)
+    }
+
+    /// Warns of the nodes whose clients a balancer would move away from their data (R20).
+    pub(super) async fn add_balancer_warning(&self, state: &State, preview: &mut Preview) {
+        if state.nodes.len() < 2 {
+            return;
+        }
+        let peers = self.replica.member().peer_client();
+        let nodes = preview.waves.iter_mut().flatten();
+        let requests = nodes.filter(|it| !it.already_there).map(async |node| {
+            let member = state.nodes.get(&node.node)?.member;
+            node.forecast.strands_writes = if member == self.replica.me() {
+                self.strands_writes().await
+            } else {
+                client::request(&peers, member, wire::STRANDS_WRITES, &(), BALANCER_TIMEOUT)
+                    .await
+                    .ok()?
+            };
+            let warning = vec![STRANDED_WRITES.to_owned()];
+            node.forecast
+                .strands_writes
+                .then_some((node.node.as_str(), warning))
+        });
+        let cautions = group_cautions(join_all(requests).await.into_iter().flatten());
+        preview.cautions.extend(cautions);
     }
 
     pub(super) async fn add_forecasts(&self, state: &State, spec: &Spec, preview: &mut Preview) {

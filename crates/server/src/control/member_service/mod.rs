@@ -82,6 +82,11 @@ pub trait LocalHost: Send + Sync + 'static {
         Box::pin(ready(Vec::new()))
     }
 
+    /// Returns `Forecast::strands_writes`.
+    fn strands_writes(&self) -> BoxFuture<'_, bool> {
+        Box::pin(ready(false))
+    }
+
     /// Returns whether the database is known to replicate to no peer.
     fn has_no_peers(&self) -> BoxFuture<'_, bool> {
         Box::pin(ready(false))

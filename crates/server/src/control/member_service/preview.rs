@@ -42,6 +42,7 @@ impl MemberService {
             self.add_forecasts(&state, &request.spec, &mut preview)
         );
         preview.cautions.extend(data_warnings);
+        self.add_balancer_warning(&state, &mut preview).await;
         preview.binary_path = checks.values().find_map(|check| check.binary_path.clone());
         let stored_bytes = checks.values().find_map(|check| check.stored_bytes);
         // Without sharing, one host's copy is of no use to the others.

@@ -46,6 +46,8 @@ pub(crate) const FORECAST: &str = "/peer/forecast";
 pub(crate) const SOURCES: &str = "/peer/sources";
 /// Returns whether the receiver's database is known to replicate to no peer. Older daemons lack it.
 pub(crate) const NO_PEERS: &str = "/peer/no-peers";
+/// Returns `Forecast::strands_writes`, which also applies to a drain. Older daemons lack it.
+pub(crate) const STRANDS_WRITES: &str = "/peer/strands-writes";
 /// Returns the last lines of the receiver's database log.
 pub const LOG: &str = "/peer/log";
 /// Lists the receiver's data-directory copies.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aegis_updates_host::adapter::aegis::command_line::CommandLine;
 use aegis_updates_host::binary::install::running::copy_running_binary;
-use aegis_updates_host::installation::marker;
+use aegis_updates_host::installation::{marker, private_link};
 use aegis_updates_host::process::detect::DetectedManager;
 use aegis_updates_host::process::proc;
 use aegis_updates_host::storage::files;
@@ -40,6 +40,9 @@ pub struct DetectedNode {
 impl DetectedNode {
     /// Creates the node's own copy of a shared binary. Keeps a file that a daemon already manages.
     pub async fn copy_binary(&self, config: &Config) -> anyhow::Result<()> {
+        if private_link::replace_with_copy(&config.database.install())? {
+            return Ok(());
+        }
         let path = &config.database.install_path;
         let is_own = path.canonicalize().is_ok_and(|path| path == self.binary);
         if config.database.shared_path.is_none() || is_own || executes(self.pid, path) {

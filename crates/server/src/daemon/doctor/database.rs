@@ -85,6 +85,18 @@ pub(super) async fn check_process_manager(config: &Config, path: &Path) -> Optio
     }
 }
 
+pub(super) async fn check_kill_timeout(config: &Config, path: &Path) -> Option<String> {
+    let database = &config.database;
+    database.manager.filter(|it| *it == Manager::Pm2)?;
+    let pm2 = host::pm2(
+        config,
+        path,
+        database.unit.clone()?,
+        database.pm2_home.clone()?,
+    );
+    pm2.kill_timeout_warning().await
+}
+
 pub(super) fn check_manager_supported(pid: u32) -> Option<String> {
     match detect_manager(pid) {
         DetectedManager::Other { program } => Some(format!(

@@ -8,11 +8,17 @@ use std::time::Duration;
 use aegis_updates_api::client::{Client, Endpoint, Settings};
 use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::member::Consistency;
+use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::nodes::{Node, Nodes};
+use aegis_updates_api::plan::PlanNode;
+use aegis_updates_api::plans::{CreatePlan, PlanResponse};
 use aegis_updates_api::summary::Summary;
+use aegis_updates_core::advice::forecast::STRANDED_WRITES;
 use aegis_updates_core::advice::wait_reasons::{Wait, WaitKind};
 use aegis_updates_core::base::duration::{Millis, format_duration};
 use aegis_updates_core::base::limits::RECONNECT_GRACE;
+use aegis_updates_core::plans::progress::Step;
+use aegis_updates_core::plans::spec::Kind;
 use aegis_updates_host::process::proc;
 
 use super::Finding;
@@ -50,6 +56,45 @@ pub(super) async fn other_nodes(config: &Config) -> Option<Vec<Node>> {
     let Nodes { mut nodes, .. } = client.nodes().await.ok()?;
     nodes.retain(|node| node.node != config.node.name);
     Some(nodes)
+}
+
+/// Whether the local daemon reports that a plan is restarting its database, or is about to.
+pub async fn is_restarting(config: &Config) -> bool {
+    let Some(client) = local_client(config, Some(Consistency::Local)) else {
+        return false;
+    };
+    let is_in_restart = |node: &PlanNode| {
+        let is_started = |step| !matches!(step, Step::Staging | Step::Rejoining | Step::Soaking);
+        node.node == config.node.name && node.step.is_some_and(is_started)
+    };
+    let Ok(cluster) = client.cluster().await else {
+        return false;
+    };
+    for id in &cluster.live_plans {
+        if let Ok(PlanResponse { plan, .. }) = client.plan(id).await
+            && plan.kind != Kind::Drain
+            && plan.nodes.iter().any(is_in_restart)
+        {
+            return true;
+        }
+    }
+    false
+}
+
+/// Asks the cluster whether a drain of this node would leave its clients' writes on another node.
+pub(super) async fn check_balancer(config: &Config) -> Option<&'static str> {
+    let request = CreatePlan {
+        nodes: Some(NodeRef::names([&config.node.name])),
+        ..CreatePlan::new(Kind::Drain)
+    };
+    let preview = local_client(config, None)?
+        .preview_plan(&request)
+        .await
+        .ok()?;
+    let mut nodes = preview.waves.iter().flatten();
+    nodes
+        .any(|it| it.forecast.strands_writes)
+        .then_some(STRANDED_WRITES)
 }
 
 /// Checks that the daemon of a member can start, and will start after a reboot.

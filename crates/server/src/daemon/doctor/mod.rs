@@ -26,15 +26,16 @@ use aegis_updates_host::storage::files;
 use futures_util::future::{BoxFuture, join_all};
 
 use self::database::{
-    check_manager_supported, check_probes, check_process_manager, check_programs,
+    check_kill_timeout, check_manager_supported, check_probes, check_process_manager,
+    check_programs,
 };
 pub use self::machine::is_in_daemon_sandbox;
 use self::machine::run_host_checks;
-pub use self::member::is_daemon_running;
 use self::member::{
-    check_daemon, check_port, check_quorum, check_status, local_client, other_nodes,
-    stopped_daemon_findings,
+    check_balancer, check_daemon, check_port, check_quorum, check_status, local_client,
+    other_nodes, stopped_daemon_findings,
 };
+pub use self::member::{is_daemon_running, is_restarting};
 use super::identity::Identity;
 use super::{damage, host, login};
 use crate::config::Config;
@@ -261,8 +262,11 @@ pub async fn warnings(config: &Config, path: &Path) -> Vec<(&'static str, String
         Adapter::Http => None,
     };
     let firewall = obstacle.map(|it| format!("plans will be refused, because {it}"));
+    let kill_timeout = check_kill_timeout(config, path).await;
     let warnings = [
+        ("balancer", check_balancer(config).await),
         ("firewall", firewall.as_deref()),
+        ("kill timeout", kill_timeout.as_deref()),
         ("start at boot", boot.as_deref()),
         ("certificate renewal", expiring.as_deref()),
         ("database user", same_user),

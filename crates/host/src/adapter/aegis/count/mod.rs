@@ -20,6 +20,7 @@ use aegis_updates_core::data::carry::SETTINGS;
 use aegis_updates_core::data::reading::{Count, Items, Reading};
 use aegis_updates_core::data::routine::LOGINS;
 use aegis_updates_core::data::unknown::Unknown;
+use futures_util::future::join_all;
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 
@@ -180,6 +181,26 @@ impl Aegis {
             401 | 403 | 404 => Some(false),
             _ => None,
         }
+    }
+
+    /// Whether the server is known to hold data that its peers do not get. With users or TLS, that is
+    /// all of it. Otherwise it is everything but SQL tables.
+    pub(crate) async fn has_unreplicated_data(&self) -> bool {
+        let status = self.anonymous_status(SQL.url()).await;
+        if self.scheme != "http" || status.is_ok_and(|it| matches!(it.as_u16(), 401 | 403)) {
+            return true;
+        }
+        let has_records = |items: Result<Items, Unknown>| {
+            items.is_ok_and(|it| it.values().any(|count| *count > 0))
+        };
+        let mut models = self.models();
+        // Every server has the built-in roles. The graph comes last, because its route returns all its records.
+        models.retain(|name, _| ![SQL.name, ROLES.name, GRAPH.name].contains(name));
+        let counts = models.iter().map(|(name, it)| self.count_added(name, it));
+        let (counts, vault) = tokio::join!(join_all(Vec::from_iter(counts)), self.vault_status());
+        counts.into_iter().any(has_records)
+            || vault.is_ok_and(|it| it.secret_count > 0)
+            || has_records(self.count_listed(GRAPH, GRAPH.name).await)
     }
 
     /// Names the kinds of data that the server has, that every restart loses, and whose loss needs no

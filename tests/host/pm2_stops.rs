@@ -1,0 +1,136 @@
+//! Tests with the real PM2 that each kind of stop lets the database finish its save, and that the next
+//! process has the operator's `kill_timeout` (R21).
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_host::installation::install::Install;
+use aegis_updates_host::process::{ExternalManager, Pm2, ProcessManager as _, proc};
+use aegis_updates_testbed::support::node::NODE_TIMEOUT;
+use aegis_updates_testbed::support::programs::run_checked;
+use aegis_updates_testbed::support::wait::wait_until;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::test_host::CONFIGURED;
+
+const KILL_TIMEOUT: &str = "200";
+/// The database is a copy of Bash, whose save outlasts `KILL_TIMEOUT`.
+const DATABASE: &str = "trap 'sleep 0.7; touch saved.$$; exit' INT TERM; touch ready.$$
+    for _ in {1..600}; do sleep 0.2; done";
+
+/// A PM2 daemon, which is killed with its applications when this is dropped.
+struct Daemon {
+    root: TempDir,
+    program: PathBuf,
+}
+
+impl Daemon {
+    fn path(&self, name: &str) -> PathBuf {
+        self.root.path().canonicalize().unwrap().join(name)
+    }
+
+    fn command(&self) -> Command {
+        let directory = self.program.parent().unwrap().display();
+        let mut command = Command::new(&self.program);
+        command
+            .current_dir(self.path(""))
+            .env("PM2_HOME", self.path("pm2"))
+            .env(
+                "PATH",
+                format!("{directory}:{}", std::env::var("PATH").unwrap()),
+            );
+        command
+    }
+
+    /// Restarts the database as a plan does.
+    async fn restart(&self, manager: &ExternalManager, own: &Path, stays_down: bool) {
+        let old = manager.find_process().await.unwrap().unwrap();
+        let ready = self.path(&format!("ready.{}", old.pid));
+        wait_until(NODE_TIMEOUT, "the database has started", async || {
+            ready.exists()
+        })
+        .await;
+        manager.stop(NODE_TIMEOUT, stays_down).await.unwrap();
+        assert!(
+            self.path(&format!("saved.{}", old.pid)).exists(),
+            "the save was cut short"
+        );
+        if stays_down {
+            manager.invalidate_cache();
+            assert!(manager.manager_status().await.stopped_by_operator);
+        }
+        // A plan's start lifts the start lock.
+        fs::set_permissions(own, Permissions::from_mode(0o755)).unwrap();
+        let new = manager.start(Digest::of(b""), CONFIGURED).await.unwrap();
+        assert_eq!(proc::executable_path(new.pid).as_deref(), Some(own));
+        assert_eq!(
+            proc::environment(new.pid).unwrap()["kill_timeout"],
+            KILL_TIMEOUT
+        );
+    }
+}
+
+impl Drop for Daemon {
+    fn drop(&mut self) {
+        let _ = self.command().arg("kill").output();
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PM2: cargo xtask test --real"]
+async fn stops_outlast_the_kill_timeout_and_keep_it() {
+    let program = std::env::var_os("TESTED_PM2").expect("`cargo xtask test --real` installs PM2");
+    let daemon = Daemon {
+        root: TempDir::new().unwrap(),
+        program: program.into(),
+    };
+    let shared = daemon.path("db");
+    run_checked(Command::new("cp").arg("/bin/bash").arg(&shared));
+    fs::write(daemon.path("db.sh"), DATABASE).unwrap();
+    // Each case has PM2's `autorestart`, and whether the first stop must keep the database down.
+    let cases = [
+        ("a", true, true),
+        ("b", true, false),
+        ("c", false, true),
+        ("d", false, false),
+    ];
+    let apps = cases.map(|(name, autorestart, _)| {
+        json!({
+            "name": name, "script": shared, "args": "db.sh", "interpreter": "none",
+            "autorestart": autorestart, "kill_timeout": KILL_TIMEOUT.parse::<u64>().unwrap(),
+        })
+    });
+    fs::write(
+        daemon.path("apps.json"),
+        json!({ "apps": apps }).to_string(),
+    )
+    .unwrap();
+    run_checked(daemon.command().args(["start", "apps.json"]));
+
+    for (name, _, stays_down) in cases {
+        let (directory, own) = (daemon.path(name), daemon.path(name).join("db"));
+        fs::create_dir(&directory).unwrap();
+        run_checked(Command::new("cp").args([&shared, &own]));
+        let install = Install::from(&own).with_shared(Some(shared.clone()));
+        let backend = Pm2::new(name.to_owned(), daemon.path("pm2"));
+        let manager = ExternalManager::new(backend, install, &directory);
+        // The first restart also moves the database to its own copy.
+        daemon.restart(&manager, &own, stays_down).await;
+        daemon.restart(&manager, &own, !stays_down).await;
+    }
+
+    // In `env`, the setting would override the operator's next `--kill-timeout`.
+    let list = daemon.command().arg("jlist").output().unwrap().stdout;
+    for app in serde_json::from_slice::<Vec<Value>>(&list).unwrap() {
+        assert_eq!(
+            app["pm2_env"]["env"].get("kill_timeout"),
+            None,
+            "{}",
+            app["name"]
+        );
+    }
+}
