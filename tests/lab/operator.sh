@@ -10,7 +10,7 @@ uses_pm2() { [ -e $ECOSYSTEM ]; }
 usual_env() { if grep -qs env_production $ECOSYSTEM; then echo '--env production'; fi; }
 with_usual_env() { sed "/--env /!s/ --only / $(usual_env)&/g"; }
 pm2_from_file() { as_aegis "cd ${ECOSYSTEM%/*} && pm2 $1 $ECOSYSTEM ${*:2} $(usual_env) && pm2 save" > /dev/null; }
-is_adopted() { compgen -G '/var/lib/aegis-updates*/member.json' > /dev/null; }
+is_adopted() { [ ! -e departure.log ] && compgen -G '/var/lib/aegis-updates*/member.json' > /dev/null; }
 has_data() { [ -d "/opt/${NAMES[$1]}/data" ]; }
 service_of() { echo "aegis-${NAMES[$1],,}"; }
 version_of() { curl -fsm 2 "localhost:$1/health" | grep -oP '"version":"\K[^"]+' || true; }
@@ -106,11 +106,23 @@ chown_parent() { chown -R aegis: "${NAMES[@]/#//opt/}"; }
 
 runs_file() { cmp "$1" "/proc/$(pid_of "$2")/exe"; }
 
-upgrade_by_hand() {
-    if [ -e leave.log ]; then follow_remaining_steps; fi
+upgrade_by_hand() { upgrade_and restart_all; }
+
+# The operator forgets `pm2 save`.
+upgrade_from_file() { upgrade_and start_unsaved; }
+
+start_unsaved() {
+    uses_pm2 || { databases restart; return; }
+    as_aegis "cd ${ECOSYSTEM%/*} && pm2 delete all && pm2 start $ECOSYSTEM $(usual_env)" > /dev/null
+}
+
+save_list() { if uses_pm2; then as_aegis 'pm2 save' > /dev/null; fi; }
+
+upgrade_and() { # RESTART
+    if [ -s departure.log ]; then follow_remaining_steps; fi
     { cat "/releases/$NEW"; echo "$EPOCHREALTIME"; } > own-build
     install own-build "$SHARED"
-    restart_all
+    "$1"
     within 30 all_up
     # A failed plan may have moved any one node to its private copy.
     local port
@@ -222,19 +234,33 @@ roll_some() { plan roll "$NEW" --file "/releases/$NEW" "${FAST[@]}" "$(without_d
 roll_bad() { plan_for_stored_nodes roll "$NEW" --file /releases/crashes "${FAST[@]}" --verify-deadline 15s; }
 roll_back() { plan rollback; }
 
+# Departures. Each writes what it has printed to `departure.log`.
+
+stop_daemons() { daemons disable --now; touch departure.log; }
+uninstall() { dpkg --force-unsafe-io --no-triggers "$1" aegis-updates 2>&1 | tee -a departure.log; return "${PIPESTATUS[0]}"; }
+remove_package() { uninstall --remove; }
+purge_package() { uninstall --purge; }
+
 leave() {
     local config
-    daemons disable --now
+    stop_daemons
     for config in /etc/aegis-updates/*.toml; do
-        aegis-updates node leave --yes --config "$config" >> leave.log 2>&1 || { cat leave.log; return 1; }
+        aegis-updates node leave --yes --config "$config" >> departure.log 2>&1 || { cat departure.log; return 1; }
     done
-    cat leave.log
+    cat departure.log
     dpkg --force-unsafe-io --no-triggers --purge aegis-updates > /dev/null
 }
 
+depart_in_soak() { # PLAN DEPARTURE
+    local FAST=(--soak 10m --drain-grace 0s --ready-settle 0s --detach)
+    "$1"
+    within 120 is_soaking
+    "$2"
+}
+
 follow_remaining_steps() {
-    sed -n "s|ECOSYSTEM_FILE|$ECOSYSTEM|; s/^  \+//p" leave.log | with_usual_env > remaining-steps
-    rm leave.log
+    sed -n "s|ECOSYSTEM_FILE|$ECOSYSTEM|; s/^  \+//p" departure.log | with_usual_env > remaining-steps
+    : > departure.log
     local line
     while read -r line; do echo "$line"; bash -c "$line" < /dev/null > /dev/null; done < remaining-steps
 }
@@ -298,12 +324,17 @@ record() { # FILE COMMAND…
 as_boolean() { if "$@"; then echo true; else echo false; fi; }
 has_needless_consent() { has_data "$1" && grep -qsiwE "all|${NAMES[$1]}" consent; }
 
+runs_own_build() { cmp -s own-build "/proc/$(pid_of "$1")/exe"; }
+kill_timeout_of() { grep -soazP '^kill_timeout=\K\d+' "/proc/$(pid_of "$1")/environ" | tr -d '\0'; }
+
 observe_node() {
     local missing is_writable=true
     missing=$(missing_records "$1" | wc -l)
     write_records "$1" || is_writable=false
     echo "\"$1\": {\"version\": \"$(version_of "$1")\", \"pid\": \"$(pid_of "$1")\", \"missing\": $missing, \"is_writable\": $is_writable," \
         "\"has_development_value\": $(as_boolean has_variable '.*=development' "$1")," \
+        "\"runs_own_build\": $(as_boolean runs_own_build "$1"), \"kill_timeout\": \"$(kill_timeout_of "$1")\"," \
+        "\"has_private_path\": $(as_boolean has_variable 'pm_exec_path=/opt/aegis-updates/.*' "$1")," \
         "\"has_needless_consent\": $(as_boolean has_needless_consent "$1")}"
 }
 
@@ -315,7 +346,7 @@ observe() {
         within 15 is_settled || true
         cat status.log
         if grep -qF "$SHARED" status.log; then names_shared=true; fi
-    elif grep -qsF "$SHARED differs" leave.log; then
+    elif grep -qsF "$SHARED differs" departure.log; then
         names_shared=true
     fi
     files=$({ databases cat || true; cat "$SHARED" $ECOSYSTEM "$AEGIS_HOME/.pm2/dump.pm2" || true; find /opt/Aegis-DB; } 2> /dev/null | cksum)

@@ -7,6 +7,7 @@
 //!
 //! `cargo xtask lab setups` runs the tests of wrappers, links and other host setups on one host.
 //! `cargo xtask lab upgrade` upgrades a host that a released package set up and rolled.
+//! `cargo xtask lab balancers` tests that clients behind the waiting examples keep their data.
 //! `cargo xtask lab ansible` tests the Ansible role.
 
 use std::fs;
@@ -22,6 +23,9 @@ use crate::{dist, packages, released, selection};
 pub const UPGRADED_RELEASE: (&str, &str) = ("5f6b0fe0", "0.3.0");
 /// The commit and version of the last release that exports no secrets at shutdown.
 pub const RELEASE_WITHOUT_EXPORT: (&str, &str) = ("72ad7d90", "0.4.0");
+
+/// The commit and version of the last release that overwrites PM2's `kill_timeout`.
+const PREVIOUS_RELEASE: (&str, &str) = ("033b9599", "0.5.0");
 
 /// The hosts see this machine's root directory, so their programs are installed here too.
 const TOOLS: &[packages::Tool] = &[
@@ -49,17 +53,22 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         [manager @ ("systemd" | "pm2"), "--aegis"] => (*manager, true),
         [manager @ ("systemd" | "pm2"), "--data"] => {
             packages::install_missing(&[UFW])?;
-            return run_tests(&format!("lab {manager} --data"), None);
+            return run_tests(&format!("lab {manager} --data"), &[]);
         }
         ["setups"] => {
             packages::install_missing(&[UFW, PYTHON_REQUESTS])?;
-            return run_tests("lab setups", Some(RELEASE_WITHOUT_EXPORT));
+            let releases = [
+                ("RELEASED_PACKAGE", RELEASE_WITHOUT_EXPORT),
+                ("PREVIOUS_PACKAGE", PREVIOUS_RELEASE),
+            ];
+            return run_tests("lab setups", &releases);
         }
-        ["upgrade"] => return run_tests("lab upgrade", Some(UPGRADED_RELEASE)),
+        ["upgrade"] => return run_tests("lab upgrade", &[("RELEASED_PACKAGE", UPGRADED_RELEASE)]),
+        ["balancers"] => return test_waiting_balancers(),
         ["ansible"] => return test_ansible_role(),
         _ => {
             return Err(Failure(
-                "usage: cargo xtask lab setups|upgrade|ansible, or cargo xtask lab systemd|pm2 [--aegis | --data]"
+                "usage: cargo xtask lab setups|upgrade|balancers|ansible, or cargo xtask lab systemd|pm2 [--aegis | --data]"
                     .to_owned(),
             ));
         }
@@ -106,6 +115,15 @@ pub fn lab_env() -> Result<BuildEnv, Failure> {
     setup::test_env()
 }
 
+fn test_waiting_balancers() -> Result<(), Failure> {
+    let build_env = lab_env()?;
+    run(Command::new("bash")
+        .arg(build_env.workspace().join("tests/lab/waiting_balancers.sh"))
+        .arg(package_to_test(&build_env)?)
+        .arg(ensure_server(&build_env, OLD)?)
+        .arg(ensure_server(&build_env, NEW)?))
+}
+
 fn test_ansible_role() -> Result<(), Failure> {
     packages::install_missing(&[
         ("ansible-playbook", "ansible-core"),
@@ -118,13 +136,13 @@ fn test_ansible_role() -> Result<(), Failure> {
         .arg(build_reference_node(&build_env)?))
 }
 
-/// Runs a command's end-to-end tests, which install the package and may upgrade from `release`. They
-/// share the lab's addresses, so they run one at a time.
-fn run_tests(command: &str, release: Option<(&str, &str)>) -> Result<(), Failure> {
+/// Runs a command's end-to-end tests, which install the package and may upgrade from `releases`. Each
+/// variable names a release's package. The tests share the lab's addresses, so they run one at a time.
+fn run_tests(command: &str, releases: &[(&str, (&str, &str))]) -> Result<(), Failure> {
     let build_env = lab_env()?;
     let mut tests = selection::row(command)?.test_command(&build_env)?;
-    if let Some(release) = release {
-        tests.env("RELEASED_PACKAGE", released_package(&build_env, release)?);
+    for (variable, release) in releases {
+        tests.env(variable, released_package(&build_env, *release)?);
     }
     let slow_tests = selection::row("suites shared-file-cuts")?.pattern;
     run(tests.args(["--skip", slow_tests.trim_matches('*')]))

@@ -66,14 +66,16 @@ Test:
            Run every cell of the crash matrix on real daemons (JOBS=N at a time; default: 2)
   real-aegis [--keep]
            Roll the real aegis-server from 0.2.6 to 0.3.0 behind HAProxy
-  lab setups | upgrade | ansible | systemd|pm2 [--aegis | --data]
+  lab setups | upgrade | balancers | ansible | systemd|pm2 [--aegis | --data]
            Adopt and roll databases under a process manager on three local hosts, under load,
            with killed daemons, a power cut and a bad release. `setups` tests wrappers, links and
-           other host setups instead, and `ansible` the Ansible role. Needs root
+           other host setups instead, `balancers` the waiting examples for HAProxy and nginx, and
+           `ansible` the Ansible role. Needs root
 
 Compatibility:
-  fixture COMMIT
-           Build a released commit and record its stored data as a test fixture
+  fixture COMMIT [--host]
+           Build a released commit and record its stored data, or the files of a host that it has
+           rolled, as a test fixture
   upgrade  Build the released commits, and upgrade running clusters of them to this build
 
 Benchmarks:

@@ -7,6 +7,7 @@
 
 mod advice;
 mod dead_host;
+mod departure;
 pub mod host;
 mod interrupted_stop;
 mod mishaps;

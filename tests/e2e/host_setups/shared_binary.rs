@@ -97,10 +97,10 @@ fn deploy_directory_is_kept_and_a_start_of_another_file_is_refused() {
         edit_unit s/current/1.1.0/; is_refused --allow-drift; edit_unit s/1.1.0/current/
         restart; serves 1.1.0; cmp /releases/1.0.0 /opt/aegis/1.0.0/aegis-server"#,
     );
-    // Without `node leave`, the mounts outlive the package.
+    // Only the mount of a copy that differs from the shared file outlives the package.
     host.run(
         "dpkg --force-unsafe-io --no-triggers --purge aegis-updates > output 2>&1; cat output
-        for node in a b; do grep -qF /etc/systemd/system/$node.service.d/zz-aegis-updates-bind.conf output; done
+        grep -qF /etc/systemd/system/a.service.d/zz-aegis-updates-bind.conf output; [ ! -e /etc/systemd/system/b.service.d ]
         systemctl restart a; within 20 serves 1.1.0",
     );
 }

@@ -4,9 +4,11 @@
 //!
 //! `cargo xtask test --real` builds both versions once. The tests need root for nftables.
 
+mod host_files;
 mod interruptions;
 mod leaks;
 mod login;
+mod moved_clients;
 mod no_balancer;
 mod node;
 pub mod one_host;

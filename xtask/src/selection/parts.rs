@@ -74,6 +74,7 @@ pub const PARTS: &[Part] = &[
             "xtask lab pm2 --data",
         ],
     ),
+    part("balancers", Lab, &["xtask lab balancers"]),
     part("ansible", Lab, &["xtask lab ansible"]),
     part("upgrade", Databases, &["xtask upgrade"]),
     part("aegis", Databases, &["xtask real-aegis", "xtask suites"]),

@@ -1,7 +1,8 @@
 //! Generated rounds with an operator who has habits (R15) and types the printed advice (R19), on one
 //! lab host with the package and the real aegis-server.
 //!
-//! A seed chooses plans, and what the operator does between and during them. Even seeds use PM2, and
+//! A seed chooses plans, and what the operator does between them, during them and after
+//! removing aegis-updates (R21). Even seeds use PM2, and
 //! odd seeds systemd. After any harm, a control repeats the habits on a host that was never adopted.
 //! The variables are those of the data rounds, but `PACKAGE` selects the build.
 

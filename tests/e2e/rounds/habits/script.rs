@@ -3,9 +3,11 @@
 //! | A seed chooses | From |
 //! |---|---|
 //! | Host | PM2 (even seeds) or systemd. A node without `--data-dir`, `env_production`, relative paths, `OnFailure=` and a `chown -R` before each start |
-//! | Plans | A preview, an edit that is applied as advised, a roll of all or some nodes, a rollback, a release that crashes, and `node leave` |
+//! | Plans | A preview, an edit that is applied as advised, a roll of all or some nodes, a rollback, and a release that crashes |
 //! | Between plans | Start from the unit or the ecosystem file, restart, edit a setting, archive or `chown` the data, upgrade by hand, reboot, or add a node |
 //! | During a plan | Kill a daemon, archive or `chown` the data, or restart an updated node. In a soak: start from the file, restart, or reboot |
+//! | Departure | Stop the daemons, leave, or remove or purge the package, between plans or in a soak |
+//! | After it | Restart or reboot. Upgrade by a restart or from the file, with or without `pm2 save`, and reboot |
 
 use std::fmt;
 
@@ -29,6 +31,9 @@ pub enum Habit {
     ChownData,
     ChownParent,
     UpgradeByHand,
+    /// Deletes the applications and starts them from the file, without `pm2 save`.
+    UpgradeFromFile,
+    SaveList,
     Reboot,
     AddNode,
 }
@@ -66,7 +71,18 @@ pub enum Step {
     ApplyEdit,
     /// The operator edits a key that no plan applies, and types the printed PM2 commands.
     ApplyEditByHand,
+    Depart(Departure),
+    DepartInSoak(Plan, Departure),
+}
+
+/// How the operator stops using aegis-updates (R21).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Departure {
+    StopDaemons,
+    /// `node leave`, and then a purge.
     Leave,
+    RemovePackage,
+    PurgePackage,
 }
 
 pub struct Script {
@@ -105,23 +121,61 @@ impl Script {
         if random.percent(50) {
             script.add_edit(random);
         }
+        let departure = pick(
+            random,
+            &[
+                Departure::StopDaemons,
+                Departure::Leave,
+                Departure::RemovePackage,
+                Departure::PurgePackage,
+            ],
+        );
+        if departure != Departure::StopDaemons && random.percent(30) {
+            let plan = script.pick_roll(random);
+            script.steps.push(Step::DepartInSoak(plan, departure));
+        } else {
+            script.add_plans(random);
+            script.steps.push(Step::Depart(departure));
+        }
+        script.add_habits_after_departure(random);
+        script
+    }
+
+    fn add_plans(&mut self, random: &mut Random) {
         if random.percent(40) {
             // The habit may get the release quarantined, so no second plan follows.
-            script.add_soak(random);
+            self.add_soak(random);
         } else {
-            let first = script.add_plan(random, None);
-            script.add_habit(random);
-            script.add_plan(random, Some(first));
+            let first = self.add_plan(random, None);
+            self.add_habit(random);
+            self.add_plan(random, Some(first));
         }
-        script.add_habit(random);
-        if random.percent(35) {
-            let start = pick(random, &[Habit::Reboot, Habit::StartFromFile]);
-            script.steps.push(Step::Leave);
-            script
-                .steps
-                .extend([start, Habit::UpgradeByHand].map(Step::Habit));
+        if random.percent(60) {
+            self.add_habit(random);
         }
-        script
+    }
+
+    fn add_habits_after_departure(&mut self, random: &mut Random) {
+        let mut habits = Vec::new();
+        if random.percent(30) {
+            habits.push(pick(random, &[Habit::Reboot, Habit::RestartAll]));
+        }
+        habits.push(pick(
+            random,
+            &[Habit::UpgradeByHand, Habit::UpgradeFromFile],
+        ));
+        if self.manager == Manager::Pm2 && random.percent(25) {
+            habits.push(Habit::SaveList);
+        }
+        habits.push(Habit::Reboot);
+        self.steps.extend(habits.into_iter().map(Step::Habit));
+    }
+
+    fn pick_roll(&self, random: &mut Random) -> Plan {
+        match self.in_memory {
+            Some(_) => Plan::RollSome,
+            None => pick(random, &[Plan::RollAll, Plan::RollSome]),
+        }
     }
 
     fn add_edit(&mut self, random: &mut Random) {
@@ -133,11 +187,7 @@ impl Script {
     }
 
     fn add_soak(&mut self, random: &mut Random) {
-        let plan = if self.in_memory.is_some() {
-            Plan::RollSome
-        } else {
-            pick(random, &[Plan::RollAll, Plan::RollSome])
-        };
+        let plan = self.pick_roll(random);
         let habits = [
             Habit::StartFromFile,
             Habit::StartFromFile,
@@ -197,7 +247,9 @@ impl Script {
     pub fn control_steps(&self) -> Vec<Step> {
         let habits = self.steps.iter().flat_map(|step| match *step {
             Step::Habit(habit) => vec![habit],
-            Step::Plan(Plan::RollAll | Plan::RollSome, _) => vec![Habit::UpgradeByHand],
+            Step::Plan(Plan::RollAll | Plan::RollSome, _) | Step::DepartInSoak(..) => {
+                vec![Habit::UpgradeByHand]
+            }
             Step::InSoak(_, habit) => vec![Habit::UpgradeByHand, habit],
             Step::ApplyEdit => vec![Habit::EditVariable],
             Step::ApplyEditByHand => vec![Habit::StartFromFile],
@@ -223,6 +275,7 @@ impl Step {
         match self {
             Self::Plan(plan, _) | Self::InSoak(plan, _) => snake_case(plan),
             Self::Habit(habit) => snake_case(habit),
+            Self::Depart(departure) | Self::DepartInSoak(_, departure) => snake_case(departure),
             _ => snake_case(self),
         }
     }
@@ -230,6 +283,9 @@ impl Step {
     pub fn command(self) -> String {
         if let Self::InSoak(_, habit) = self {
             return format!("in_soak {} {}", self.function(), snake_case(habit));
+        }
+        if let Self::DepartInSoak(plan, _) = self {
+            return format!("depart_in_soak {} {}", snake_case(plan), self.function());
         }
         let Self::Plan(_, Some(event)) = self else {
             return self.function();

@@ -3,14 +3,18 @@
 //! After each step, a client reads its records back from every node, and writes more. An upgrade by
 //! hand without effect after a plan is excused if `status` names the shared file. So is a rollback
 //! after the operator restarted a plan's node.
+//!
+//! After a departure, only R21's gap excuses a loss: the daemons are stopped but not removed, PM2
+//! starts the node's private copy, and the operator upgrades it and reboots without `pm2 save`.
+//! Stopped daemons also leave private copies in use, which an upgrade by a restart does not reach.
 
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
-use super::script::{EDITED, Event, Habit, LEFT_OUT, Plan, Step};
+use super::script::{Departure, EDITED, Event, Habit, LEFT_OUT, Plan, Step};
 use crate::real_aegis::{NEW, OLD};
 
 const ROLLED_BACK: i32 = 11;
@@ -24,6 +28,12 @@ pub struct Node {
     missing: usize,
     is_writable: bool,
     has_development_value: bool,
+    /// It runs the binary of the last upgrade by hand.
+    runs_own_build: bool,
+    /// PM2's setting. Empty for the default.
+    kill_timeout: String,
+    /// PM2 has started it through the path of its private copy.
+    has_private_path: bool,
     /// An advised `--accept-loss` covered this node, although it has a data directory.
     has_needless_consent: bool,
 }
@@ -59,6 +69,7 @@ pub enum Harm {
     /// warned of it.
     UnannouncedUpgrade,
     DevelopmentValueApplied,
+    KillTimeoutChanged,
     ConsentTooWide,
     HabitFailed(Habit),
     EventFailed(Event),
@@ -100,12 +111,16 @@ pub fn check_round(history: &History, control: impl FnOnce() -> History) -> Vec<
 fn check(history: &History) -> Vec<(Harm, String)> {
     let mut harms = Vec::new();
     let (mut before, mut last_plan) = (&history.start, None);
+    let mut departure = None;
+    let mut ports_in_gap = BTreeSet::new();
     for (index, (step, after)) in history.steps.iter().enumerate() {
         let change = Change {
             step: *step,
             before,
             after,
             last_plan,
+            departure,
+            ports_in_gap: &ports_in_gap,
         };
         let place = format!(
             "step {index} ({}, exit code {})",
@@ -122,8 +137,17 @@ fn check(history: &History) -> Vec<(Harm, String)> {
             let found = change.node_harms(*port, node).into_iter();
             harms.extend(found.map(|harm| (harm, format!("{place}, port {port}: {node:?}"))));
         }
-        if let Step::Plan(plan, _) | Step::InSoak(plan, _) = step {
+        if let Step::Plan(plan, _) | Step::InSoak(plan, _) | Step::DepartInSoak(plan, _) = step {
             last_plan = Some((*plan, before));
+        }
+        match step {
+            Step::Depart(how) | Step::DepartInSoak(_, how) => departure = Some(*how),
+            Step::Habit(Habit::UpgradeFromFile) if departure == Some(Departure::StopDaemons) => {
+                let private = before.nodes.iter().filter(|(_, it)| it.has_private_path);
+                ports_in_gap = private.map(|(port, _)| *port).collect();
+            }
+            Step::Habit(Habit::SaveList) => ports_in_gap.clear(),
+            _ => {}
         }
         before = after;
     }
@@ -136,6 +160,9 @@ struct Change<'a> {
     after: &'a Observation,
     /// The latest earlier plan, and the host before it.
     last_plan: Option<(Plan, &'a Observation)>,
+    departure: Option<Departure>,
+    /// The nodes that a reboot may start from an older private copy.
+    ports_in_gap: &'a BTreeSet<u16>,
 }
 
 impl Change<'_> {
@@ -171,8 +198,9 @@ impl Change<'_> {
     fn is_failure_excused(&self) -> bool {
         match self.step {
             // After a plan, private copies override the shared file. `status` must report that.
-            Step::Habit(Habit::UpgradeByHand) => {
-                self.last_plan.is_some() && self.after.status_names_shared_file
+            Step::Habit(Habit::UpgradeByHand | Habit::UpgradeFromFile) => {
+                let is_only_stopped = self.departure == Some(Departure::StopDaemons);
+                self.last_plan.is_some() && (self.after.status_names_shared_file || is_only_stopped)
             }
             // The plan cannot distinguish this restart from a crash of the release.
             Step::Plan(_, Some(Event::RestartUpdatedNode)) | Step::InSoak(..) => {
@@ -189,7 +217,17 @@ impl Change<'_> {
         let Some(earlier) = self.before.nodes.get(&port) else {
             return Vec::new();
         };
+        if self.step == Step::Habit(Habit::Reboot) && self.ports_in_gap.contains(&port) {
+            return Vec::new();
+        }
         let mut harms = Vec::from_iter(self.version_harm(port, &earlier.version, &node.version));
+        let restarts = matches!(self.step, Step::Habit(Habit::Reboot | Habit::RestartAll));
+        if self.departure.is_some() && restarts && earlier.runs_own_build && !node.runs_own_build {
+            harms.push(Harm::OlderBinaryStarted);
+        }
+        if node.kill_timeout != earlier.kill_timeout {
+            harms.push(Harm::KillTimeoutChanged);
+        }
         if node.missing > earlier.missing {
             harms.push(Harm::RecordsLost);
         }
@@ -224,7 +262,10 @@ impl Change<'_> {
                 _ => (to != from && !self.after.status_names_shared_file)
                     .then_some(Harm::UnannouncedUpgrade),
             },
-            Step::Habit(Habit::UpgradeByHand) => None,
+            Step::Habit(Habit::UpgradeByHand | Habit::UpgradeFromFile) => None,
+            Step::DepartInSoak(plan, _) => (to != from
+                && self.target_version(plan, port).is_none())
+            .then_some(Harm::WrongVersionAfterPlan),
             _ => {
                 let is_in_use = self.before.nodes.values().any(|node| node.version == to);
                 let undoes_rollback =
@@ -250,13 +291,19 @@ impl Change<'_> {
 
     fn may_restart(&self, port: u16) -> bool {
         match self.step {
-            Step::Plan(plan, _) => self.target_version(plan, port).is_some(),
+            Step::Plan(plan, _) | Step::DepartInSoak(plan, _) => {
+                self.target_version(plan, port).is_some()
+            }
             Step::ApplyEdit
             | Step::ApplyEditByHand
             | Step::Habit(Habit::EditSetting | Habit::EditVariable) => port == EDITED,
             Step::InSoak(..)
             | Step::Habit(
-                Habit::StartFromFile | Habit::RestartAll | Habit::UpgradeByHand | Habit::Reboot,
+                Habit::StartFromFile
+                | Habit::RestartAll
+                | Habit::UpgradeByHand
+                | Habit::UpgradeFromFile
+                | Habit::Reboot,
             ) => true,
             _ => false,
         }

@@ -142,7 +142,12 @@ fn plan_must_leave_the_versions_that_it_reports() {
 #[test]
 fn side_effects_are_rejected() {
     let roll = Step::Plan(Plan::RollSome, None);
-    for step in [Step::SetUp, Step::Preview, Step::Leave, roll] {
+    for step in [
+        Step::SetUp,
+        Step::Preview,
+        Step::Depart(Departure::Leave),
+        roll,
+    ] {
         rolled()
             .then(step, starts(LEFT_OUT, OLD))
             .assert_harms(&[Harm::UnplannedRestart]);
@@ -200,6 +205,52 @@ fn rollback_must_stick_or_warn() {
             .then(START, starts(PORT, NEW))
             .assert_harms(harm.as_slice());
     }
+}
+
+#[test]
+fn only_the_stated_gap_excuses_an_old_copy_after_a_departure() {
+    use Departure::{Leave, PurgePackage, RemovePackage, StopDaemons};
+    for (departure, has_private_path, is_saved, is_excused) in [
+        (StopDaemons, true, false, true),
+        (StopDaemons, true, true, false),
+        (StopDaemons, false, false, false),
+        (Leave, true, false, false),
+        (RemovePackage, true, false, false),
+        (PurgePackage, true, false, false),
+    ] {
+        let mut history = fresh()
+            .then(Step::Depart(departure), |host| {
+                host.nodes.get_mut(&PORT).unwrap().has_private_path = has_private_path;
+            })
+            .then(Step::Habit(Habit::UpgradeFromFile), starts(PORT, NEW));
+        if is_saved {
+            history = history.then(Step::Habit(Habit::SaveList), |_| {});
+        }
+        history
+            .then(Step::Habit(Habit::Reboot), starts(PORT, OLD))
+            .assert_harms((!is_excused).then_some(Harm::OlderBinaryStarted).as_slice());
+    }
+}
+
+#[test]
+fn reboot_must_keep_a_build_of_the_same_version() {
+    let sets_own_build = |value| {
+        move |host: &mut Observation| host.nodes.get_mut(&PORT).unwrap().runs_own_build = value
+    };
+    rolled()
+        .then(Step::Depart(Departure::PurgePackage), |_| {})
+        .then(Step::Habit(Habit::UpgradeFromFile), sets_own_build(true))
+        .then(Step::Habit(Habit::Reboot), sets_own_build(false))
+        .assert_harms(&[Harm::OlderBinaryStarted]);
+}
+
+#[test]
+fn plan_must_keep_the_kill_timeout() {
+    rolled()
+        .then(Step::Plan(Plan::RollSome, None), |host| {
+            host.nodes.get_mut(&PORT).unwrap().kill_timeout = "300000".to_owned();
+        })
+        .assert_harms(&[Harm::KillTimeoutChanged]);
 }
 
 #[test]
