@@ -64,11 +64,13 @@ apply_edit_by_hand() {
 
 # Waits for the latest plan, and returns its exit code. If it pauses, types the first remedy in `status` that accepts no loss.
 finish_plan() {
-    local code remedy
+    local code remedy id
     within 60 aegis-updates plan list || return
+    # A rollback may add a plan of its own.
+    id=$(aegis-updates plan list | grep -oP '\bp-\d+' | sort -V | tail -n 1)
     for _ in 1 2 3; do
         code=0
-        timeout 150 aegis-updates watch || code=$?
+        timeout 150 aegis-updates watch "$id" || code=$?
         ((code == 13)) || break
         aegis-updates status | tee status.log
         remedy=$(grep -oP 'aegis-updates (plan resume|node retry|rollback)[^`]*$' status.log | grep -m 1 -ve --accept-loss) || break

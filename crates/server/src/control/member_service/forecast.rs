@@ -5,6 +5,7 @@ use std::time::Duration;
 use aegis_updates_api::member::Preview;
 use aegis_updates_api::preview::deduct_skipped_waits;
 use aegis_updates_core::advice::forecast::{Forecast, STRANDED_WRITES};
+use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::version::Cluster;
 use aegis_updates_core::plans::spec::{Kind, Spec};
 use aegis_updates_core::state_machine::state::State;
@@ -18,8 +19,6 @@ use crate::control::peers::{client, wire};
 
 /// Limits the counts that previews cause, because even a read-only user can request one.
 const FORECAST_LIFETIME: Duration = Duration::from_secs(1);
-/// Short, because it follows the other checks of a preview.
-const BALANCER_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Limits how often health samples search for the database's process.
 const STORAGE_LIFETIME: Duration = Duration::from_secs(20);
 
@@ -69,32 +68,34 @@ impl MemberService {
     pub async fn strands_writes(&self) -> bool {
         let cache = &self.forecasts.strands_writes;
         let strands = cache.get(FORECAST_LIFETIME, self.local_host.strands_writes());
-        timeout(BALANCER_TIMEOUT, strands).await.unwrap_or(false)
+        timeout(CHECK_TIMEOUT, strands).await.unwrap_or(false)
     }
 
-    /// Warns of the nodes whose clients a balancer would move away from their data (R20).
-    pub(super) async fn add_balancer_warning(&self, state: &State, preview: &mut Preview) {
+    /// Returns the plan's nodes whose clients a balancer would move away from their data (R20).
+    pub(super) async fn find_stranding_nodes(&self, state: &State, spec: &Spec) -> Vec<NodeName> {
         if state.nodes.len() < 2 {
-            return;
+            return Vec::new();
         }
         let peers = self.replica.member().peer_client();
-        let nodes = preview.waves.iter_mut().flatten();
-        let requests = nodes.filter(|it| !it.already_there).map(async |node| {
-            let member = state.nodes.get(&node.node)?.member;
-            node.forecast.strands_writes = if member == self.replica.me() {
+        let is_selected = |name| spec.nodes.as_ref().is_none_or(|it| it.contains(name));
+        let nodes = state.nodes.values().filter(|it| is_selected(&it.name));
+        let requests = nodes.map(async |node| {
+            let strands_writes = if node.member == self.replica.me() {
                 self.strands_writes().await
             } else {
-                client::request(&peers, member, wire::STRANDS_WRITES, &(), BALANCER_TIMEOUT)
-                    .await
-                    .ok()?
+                client::request(
+                    &peers,
+                    node.member,
+                    wire::STRANDS_WRITES,
+                    &(),
+                    CHECK_TIMEOUT,
+                )
+                .await
+                .ok()?
             };
-            let warning = vec![STRANDED_WRITES.to_owned()];
-            node.forecast
-                .strands_writes
-                .then_some((node.node.as_str(), warning))
+            strands_writes.then(|| node.name.clone())
         });
-        let cautions = group_cautions(join_all(requests).await.into_iter().flatten());
-        preview.cautions.extend(cautions);
+        join_all(requests).await.into_iter().flatten().collect()
     }
 
     pub(super) async fn add_forecasts(&self, state: &State, spec: &Spec, preview: &mut Preview) {
@@ -132,4 +133,16 @@ impl MemberService {
         deduct_skipped_waits(preview, spec, state.head.version);
         preview.cautions.extend(cautions);
     }
+}
+
+/// Adds the result of `MemberService::find_stranding_nodes` to a preview.
+pub(super) fn add_balancer_warning(preview: &mut Preview, stranding: &[NodeName]) {
+    let mut warnings = Vec::new();
+    for node in preview.waves.iter_mut().flatten() {
+        node.forecast.strands_writes = !node.already_there && stranding.contains(&node.node);
+        if node.forecast.strands_writes {
+            warnings.push((node.node.as_str(), vec![STRANDED_WRITES.to_owned()]));
+        }
+    }
+    preview.cautions.extend(group_cautions(warnings));
 }

@@ -15,6 +15,7 @@ use aegis_updates_core::state_machine::state::State;
 use tokio::time::sleep;
 
 use super::MemberService;
+use super::forecast::add_balancer_warning;
 use super::host_checks::group_cautions;
 use crate::control::peers::wire::{LeaderResponse, PreviewRequest, PreviewResponse};
 
@@ -36,13 +37,14 @@ impl MemberService {
                 None => BTreeMap::new(),
             }
         };
-        let (mut checks, data_warnings, ()) = tokio::join!(
+        let (mut checks, data_warnings, stranding, ()) = tokio::join!(
             checks,
             self.collect_data_cautions(&state, &request.spec),
+            self.find_stranding_nodes(&state, &request.spec),
             self.add_forecasts(&state, &request.spec, &mut preview)
         );
         preview.cautions.extend(data_warnings);
-        self.add_balancer_warning(&state, &mut preview).await;
+        add_balancer_warning(&mut preview, &stranding);
         preview.binary_path = checks.values().find_map(|check| check.binary_path.clone());
         let stored_bytes = checks.values().find_map(|check| check.stored_bytes);
         // Without sharing, one host's copy is of no use to the others.
