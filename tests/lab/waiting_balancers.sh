@@ -191,7 +191,7 @@ say "the warning in doctor, and before the roll's confirmation"
 for i in $HOSTS; do
     # An unrelated check, such as the clock, may fail in the lab.
     on "$i" aegis-updates doctor > "$LAB/doctor-db$i.log" 2>&1 || true
-    contains "doctor-db$i" ' login' || fail "doctor did not run its checks: $(cat "$LAB/doctor-db$i.log")"
+    contains "doctor-db$i" ' checks passed' || fail "doctor did not run its checks: $(cat "$LAB/doctor-db$i.log")"
     check_warning "doctor-db$i"
 done
 # Without a terminal or `--yes`, the roll prints its question and stops.

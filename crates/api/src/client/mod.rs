@@ -413,8 +413,9 @@ impl Client {
             let sent_at = Instant::now();
             // A frozen member accepts connections but never responds. Split the remaining time so
             // that every untried member gets a share.
-            let attempt_timeout =
-                deadline.saturating_duration_since(sent_at) / untried_members.max(1);
+            let time_left = deadline.saturating_duration_since(sent_at);
+            let share = time_left / untried_members.max(1);
+            let attempt_timeout = share.max(request.time_needed().min(time_left));
             untried_members = untried_members.saturating_sub(1);
             // Send one attempt. Return if its result is final, and otherwise keep its error.
             let result = self

@@ -1,5 +1,7 @@
 //! One API request, serialized once so that every retry sends the same bytes.
 
+use std::time::Duration;
+
 use reqwest::Method;
 use serde::Serialize;
 
@@ -28,6 +30,14 @@ impl<'a> Request<'a> {
             // Requests are plain data with string keys, so serialization cannot fail.
             body: Some(serde_json::to_vec(body).unwrap_or_default()),
             key,
+        }
+    }
+
+    /// How long a working member may take. A plan's preview waits up to 3 s for each host's checks.
+    pub fn time_needed(&self) -> Duration {
+        match self.path {
+            "/plans/preview" => Duration::from_secs(4),
+            _ => Duration::ZERO,
         }
     }
 }

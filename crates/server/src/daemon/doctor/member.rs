@@ -85,6 +85,8 @@ pub async fn is_restarting(config: &Config) -> bool {
 pub(super) async fn check_balancer(config: &Config) -> Option<&'static str> {
     let request = CreatePlan {
         nodes: Some(NodeRef::names([&config.node.name])),
+        // The drain is only previewed, so its duration is arbitrary.
+        ttl: Some("10m".to_owned()),
         ..CreatePlan::new(Kind::Drain)
     };
     let preview = local_client(config, None)?
