@@ -10,7 +10,9 @@ ADMIN=(AEGIS_ADMIN_USERNAME=admin "AEGIS_ADMIN_PASSWORD=$PASSWORD")
 # shellcheck source=/dev/null
 . $STATE/choices
 : "${OLD:?}" "${NEW:?}" "${MANAGER:?}" "${NODES:?}" "${FIREWALL:?}" "${PATHS:?}" "${LOGIN:?}" "${START_SECONDS:?}"
-: "${WAIT_READY:=false}" "${LOCAL_CLIENT:=false}" "${CRASHES:=false}" "${KILL_DAEMON:=false}"
+: "${WAIT_READY:=false}" "${LOCAL_CLIENT:=false}" "${CRASHES:=false}" "${KILL_DAEMON:=false}" "${SERVICE:=}"
+# shellcheck source=/dev/null
+. $STATE/service_files.sh
 NAMES=(n1)
 ((NODES == 1)) || NAMES+=(n2)
 
@@ -19,6 +21,7 @@ port_of() { echo "909${1#n}"; }
 pid_of() { ss -Hltnp "sport = $(port_of "$1")" | grep -oP 'pid=\K\d+' | head -n 1; }
 config_of() { if ((NODES == 1)); then echo /etc/aegis-updates/config.toml; else echo "/etc/aegis-updates/$1.toml"; fi; }
 daemon_of() { if ((NODES == 1)); then echo aegis-updates; else echo "aegis-updates@$1"; fi; }
+units() { if [ -n "$SERVICE" ]; then cat $STATE/units; else echo "${NAMES[@]/#/aegis-}"; fi; }
 has_command() { [ -n "${!1:-}" ]; } # POINT
 has_dependent() { has_command DependentStart || has_command DependentStop; }
 
@@ -115,8 +118,8 @@ run_command() { # NODE POINT
 
 # The host
 
-arguments() {
-    local data=/opt/$1/data peers=
+arguments() { # NODE [DATA_DIRECTORY]
+    local data=${2:-/opt/$1/data} peers=
     [ "$PATHS" != Relative ] || data=data
     ((NODES == 1)) || peers=" --peers 127.0.0.1:$(port_of "n$((3 - ${1#n}))")"
     echo "--host 0.0.0.0 --port $(port_of "$1") --node-name $1 --data-dir $data$peers"
@@ -181,11 +184,7 @@ set_up_network() {
 
 add_chain() { nft -f - <<< "table ip site { chain $2 { type $1 hook $2 priority $3; $4; }; }"; } # TYPE HOOK PRIORITY RULES
 
-set_up_host() {
-    (umask 0; touch $STATE/{written,secrets}.n{1,2} $STATE/{attempted,acknowledged}_writes)
-    echo LD_PRELOAD=$STATE/hook.so > environment
-    [ "$LOGIN" != Existing ] || printf '%s\n' "${ADMIN[@]}" >> environment
-    set_up_network
+set_up_nodes() {
     each_node install_node
     configure_manager
     case $MANAGER in
@@ -193,6 +192,14 @@ set_up_host() {
         Pm2) as_aegis "pm2 start $ECOSYSTEM && pm2 save" > /dev/null ;;
         Supervisor) each_node start_unmanaged ;;
     esac
+}
+
+set_up_host() {
+    (umask 0; touch $STATE/{written,secrets}.n{1,2} $STATE/{attempted,acknowledged}_writes)
+    echo LD_PRELOAD=$STATE/hook.so > environment
+    [ "$LOGIN" != Existing ] || printf '%s\n' "${ADMIN[@]}" >> environment
+    set_up_network
+    if [ -n "$SERVICE" ]; then set_up_service; else set_up_nodes; fi
     if has_dependent; then systemctl start "${NAMES[@]/#/application-}"; fi
     within 30 all_serving
     touch $STATE/is-set-up
@@ -212,6 +219,7 @@ add_hooks() {
 
 adopt() {
     each_node write_records
+    if ((NODES == 2)) && declare -F "edit_$SERVICE" > /dev/null; then separate_binaries; fi
     aegis-updates adopt --set-up --yes > set-up.log 2>&1 || { cat set-up.log; return 1; }
     each_node add_hooks
     touch is-adopted
@@ -237,8 +245,12 @@ restart_unmanaged() {
 restart_by_hand() {
     each_node run_command AfterDrain
     case $MANAGER in
-        Systemd) systemctl restart "${NAMES[@]/#/aegis-}" ;;
-        Pm2) as_aegis 'pm2 restart all' > /dev/null ;;
+        Systemd) units | xargs systemctl restart ;;
+        Pm2)
+            # PM2 rejects a restart while it still waits for the last start to report that it is ready.
+            [ "$SERVICE" != Colyseus ] || sleep 3
+            as_aegis 'pm2 restart all' > /dev/null
+            ;;
         Supervisor) each_node restart_unmanaged ;;
     esac
     within 45 all_serving
@@ -342,7 +354,7 @@ observe() { # STEP
 }
 
 print_logs() {
-    journalctl --no-pager -u 'aegis-*' -u 'application-*' | grep -v ' aegis-server\[' | tail -n 150 | cut -c-400
+    journalctl --no-pager -u 'aegis-*' -u 'aegis@*' -u 'application-*' | grep -v ' aegis-server\[' | tail -n 150 | cut -c-400
     nft list ruleset
 }
 

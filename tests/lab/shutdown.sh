@@ -296,7 +296,7 @@ expect_no_export() { has_no_export; enable_daemons; expect_loss vault 7001; }
 type_step_from_doctor() {
     aegis-updates doctor > doctor.log 2>&1 || true
     cat doctor.log
-    type_command "$(quoted_command export_at_shutdown doctor.log)"
+    type_command "$(quoted_command 'adopt --set-up' doctor.log)"
     within 20 has_unit 7001
     rm uncovered
 }

@@ -28,6 +28,7 @@ use aegis_updates_core::state_machine::validation::check_request;
 use aegis_updates_core::state_machine::{approvals, no_return, preconditions, rollback_preference};
 
 use crate::member::{Preview, PreviewNode};
+use aegis_updates_core::released_text;
 
 /// Computes the parts of a preview that follow from the state and the health samples. The caller
 /// adds the results of the host checks.
@@ -109,6 +110,8 @@ fn cautions(
     strategy: &Strategy,
 ) -> Vec<String> {
     let mut cautions = attention::start_warnings(state, view);
+    // The operator is following that advice.
+    cautions.retain(|it| !(strategy.allow_downgrade && released_text::advises_downgrade(it)));
     if strategy.hard_fork {
         let caution = "all nodes stop before any node restarts, so the database is unavailable during that time";
         cautions.insert(0, caution.to_owned());

@@ -253,13 +253,19 @@ pub enum Verb {
         /// Node name [default: the database's --node-id or --node-name, or the host name]
         #[arg(long)]
         name: Option<String>,
-        /// Also start the daemons, and form and arm a cluster of this host's nodes
+        /// Also check the host, start the daemons, and form and arm a cluster
         ///
-        /// Shows the steps and asks once. The cluster accepts only uploaded releases. Nodes that share
+        /// Shows the steps and asks once. The cluster accepts only uploaded releases. In a terminal,
+        /// prints a join token for each other host that the database's peers run on. Nodes that share
         /// a binary each move to their own copy in their first roll. Safe to repeat. With --port, adds
         /// only that node.
         #[arg(long, conflicts_with_all = ["config", "name"])]
         set_up: bool,
+        /// Join the cluster that --set-up started on another host
+        ///
+        /// Asks for the join token. With --yes, reads it from standard input.
+        #[arg(long, requires = "set_up")]
+        join: bool,
     },
     /// Check this host for problems and suggest fixes
     ///

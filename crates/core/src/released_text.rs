@@ -44,6 +44,11 @@ pub fn handover_warning(cautions: &[String]) -> Option<&String> {
         .find(|it| it.contains(" is the database's primary: "))
 }
 
+/// Returns whether a host's `Remarks::problem` only advises a downgrade of other nodes.
+pub fn advises_downgrade(problem: &str) -> bool {
+    problem.contains("would undo this node's rollback. To change it back, run")
+}
+
 /// The fallback for `PreviewNode::origin_failed`. Only an error from the origin names a URL.
 pub fn is_origin_error(artifact_error: &str) -> bool {
     artifact_error.contains("://")

@@ -38,7 +38,7 @@ pub async fn adopt(options: &AdoptOptions, globals: &Globals) -> Exit {
     let mut changed = !configs.is_empty();
     for (group, is_new) in [(&configs, true), (&adopted, false)] {
         for config in group {
-            changed |= login::set_up(config, Mode::select(globals, is_new)).await;
+            changed |= login::set_up(config, Mode::select(globals, is_new), false).await;
         }
     }
     if !changed {
@@ -56,12 +56,13 @@ pub async fn adopt(options: &AdoptOptions, globals: &Globals) -> Exit {
         );
     }
     let can_set_up = |config: &GeneratedConfig| {
-        config.node.is_single_host && DaemonUnit::for_config(&config.path).is_some()
+        config.node.is_aegis && DaemonUnit::for_config(&config.path).is_some()
     };
     if configs.iter().all(can_set_up) {
         note!(
-            "If all your nodes are on this host, `aegis-updates adopt --set-up` does the remaining steps."
+            "Next, run `aegis-updates adopt --set-up`, which does the remaining steps. Add `--join` on every host but the first."
         );
+        return Exit::Reached;
     }
     match &configs[..] {
         [only] => {

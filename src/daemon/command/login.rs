@@ -1,10 +1,10 @@
 //! The step of `adopt` that sets up the database login. It stores only a login that it has tested,
 //! and reports every failure as a warning, because a roll also works without a login.
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
-use aegis_updates_cli::output::term::{self, note};
+use aegis_updates_cli::output::term::note;
 use aegis_updates_cli::{Format, Globals};
 use aegis_updates_host::adapter::aegis::Credentials;
 use aegis_updates_server::config::Config;
@@ -14,7 +14,8 @@ use aegis_updates_server::daemon::adopt::{GeneratedConfig, credentials};
 use aegis_updates_server::daemon::doctor::is_daemon_running;
 use aegis_updates_server::daemon::login::{self, Access, Inconclusive, Rejection};
 use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
-use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+
+use super::prompt;
 
 /// How often an operator can enter a login.
 const ATTEMPTS: usize = 3;
@@ -55,7 +56,8 @@ impl Mode {
 }
 
 /// Sets up the login of an adopted database, if it needs one. Returns whether a file was changed.
-pub async fn set_up(adopted: &GeneratedConfig, mode: Mode) -> bool {
+/// `restarts_daemon` is set if the caller applies a changed configuration.
+pub async fn set_up(adopted: &GeneratedConfig, mode: Mode, restarts_daemon: bool) -> bool {
     // `doctor` reports an invalid configuration.
     let Ok(config) = load(&adopted.path, std::env::vars()) else {
         return false;
@@ -69,6 +71,7 @@ pub async fn set_up(adopted: &GeneratedConfig, mode: Mode) -> bool {
         config,
         adopted,
         mode,
+        restarts_daemon,
     };
     setup.run().await.unwrap_or_else(|cause| {
         let command = setup.adopt_command();
@@ -79,12 +82,41 @@ pub async fn set_up(adopted: &GeneratedConfig, mode: Mode) -> bool {
     })
 }
 
+/// Warns, before anything is written, if the database requires a login and none that works is known.
+pub async fn missing_login_warning(
+    adopted: &GeneratedConfig,
+    config: &Config,
+    mode: Mode,
+) -> Option<String> {
+    let file = config.database.credentials_file.clone();
+    let file = file.unwrap_or_else(|| credentials::default_path(&adopted.path));
+    let stored = Credentials::from_file(&file).ok();
+    for login in [None, stored.as_ref(), adopted.environment_login.as_ref()] {
+        if !matches!(
+            login::test(config, login).await,
+            Ok(Access::LoginRequired | Access::Rejected(_))
+        ) {
+            return None;
+        }
+    }
+    let consequence = match mode {
+        Mode::Interactive | Mode::Confirmed => "This command will ask for an administrator's login",
+        Mode::Automatic | Mode::WarnOnly => {
+            "To enter one, run this command in a terminal, without `--yes`"
+        }
+    };
+    Some(format!(
+        "the database requires a login, and none that works was found. {consequence}"
+    ))
+}
+
 struct Setup<'a> {
     config: Config,
     adopted: &'a GeneratedConfig,
     /// The configured credentials file, or else the default one.
     file: PathBuf,
     mode: Mode,
+    restarts_daemon: bool,
 }
 
 impl Setup<'_> {
@@ -164,7 +196,8 @@ impl Setup<'_> {
         );
         let rejection = self.rejection(login).await?;
         match rejection {
-            None => note!("{subject} works."),
+            None if self.mode == Mode::Interactive => note!("{subject} works."),
+            None => {}
             Some(Rejection::Refused) => note!("{subject} is out of date."),
             Some(rejection) => note!("{subject} does not work: {rejection}."),
         }
@@ -174,15 +207,16 @@ impl Setup<'_> {
     /// Offers the environment's login, and otherwise asks for one. Returns `None` if the operator
     /// enters none that works.
     async fn ask(&self) -> Result<Option<Credentials>, Inconclusive> {
+        let environment_login = self.environment_login().await?;
+        if self.mode == Mode::Confirmed && environment_login.is_some() {
+            return Ok(environment_login);
+        }
         note!(
             "The database on {} requires a login, which the daemon uses to check its data.",
             self.config.database.address
         );
-        if let Some(login) = self.environment_login().await? {
-            if self.mode == Mode::Confirmed {
-                return Ok(Some(login));
-            }
-            let reply = prompt(&format!("Save it in {}? [Y/n] ", self.file.display()));
+        if let Some(login) = environment_login {
+            let reply = prompt::line(&format!("Save it in {}? [Y/n] ", self.file.display()));
             if reply.is_some_and(|reply| matches!(reply.trim(), "" | "y" | "Y" | "yes")) {
                 return Ok(Some(login));
             }
@@ -219,14 +253,10 @@ impl Setup<'_> {
             && credentials::configure(config_path, file)
                 .map_err(warn)
                 .is_ok()
+            && !self.restarts_daemon
+            && is_daemon_running(&self.config)
         {
-            note!(
-                "Set database.credentials_file in {}.",
-                config_path.display()
-            );
-            if is_daemon_running(&self.config) {
-                note_restart(config_path);
-            }
+            note_restart(config_path);
         }
         true
     }
@@ -244,28 +274,12 @@ fn note_restart(config_path: &Path) {
 
 /// Returns `None` if the operator skips the login.
 fn prompt_for_login() -> Option<Credentials> {
-    let username = prompt("User name (empty to skip): ")?.trim().to_owned();
+    let username = prompt::line("User name (empty to skip): ")?
+        .trim()
+        .to_owned();
     if username.is_empty() {
         return None;
     }
-    let password = prompt_without_echo("Password: ")?;
+    let password = prompt::hidden_line("Password: ")?;
     Some(Credentials { username, password })
-}
-
-/// Reads one line, without its line ending. Returns `None` at the end of the input.
-fn prompt(question: &str) -> Option<String> {
-    let _ = write!(io::stderr(), "{}", term::sanitize(question));
-    io::stdin().lines().next()?.ok()
-}
-
-/// Like `prompt`, but the terminal does not show the reply. Returns `None` if it cannot be hidden.
-fn prompt_without_echo(question: &str) -> Option<String> {
-    let original = tcgetattr(io::stdin()).ok()?;
-    let mut hidden = original.clone();
-    hidden.local_modes.remove(LocalModes::ECHO);
-    hidden.local_modes.insert(LocalModes::ECHONL);
-    tcsetattr(io::stdin(), OptionalActions::Now, &hidden).ok()?;
-    let reply = prompt(question);
-    let _ = tcsetattr(io::stdin(), OptionalActions::Now, &original);
-    reply
 }

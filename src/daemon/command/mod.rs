@@ -23,7 +23,9 @@ mod doctor;
 mod hand_back;
 mod host_setup;
 mod leave;
+mod local_daemon;
 mod login;
+mod prompt;
 mod set_up;
 
 use std::fmt::Display;
@@ -94,12 +96,14 @@ pub async fn run(cli: Cli) -> Exit {
             port,
             name,
             set_up,
+            join,
         } => {
             let options = AdoptOptions {
                 port,
                 name,
                 config,
                 set_up,
+                join,
             };
             if set_up {
                 let result = set_up::run(&options, &globals).await;
@@ -126,7 +130,8 @@ pub async fn run(cli: Cli) -> Exit {
             join_token_file,
         })) => join(&config, &join_token_file, &globals).await,
         Verb::Node(NodeVerbs::Node(NodeVerb::Leave { config })) => {
-            leave::run(&config, &globals).await
+            let result = leave::run(&config, &globals).await;
+            result.err().unwrap_or(Exit::Reached)
         }
         verb => return cli::run(globals, verb).await,
     };

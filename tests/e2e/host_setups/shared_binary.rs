@@ -65,6 +65,31 @@ fn leaving_removes_the_mount_only_between_equal_binaries() {
     );
 }
 
+/// The wrapper of the node that has not restarted runs without the mount, and sees the replaced file.
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
+fn private_copy_follows_a_wrapper_that_starts_the_database_again() {
+    Host::boot().run(
+        r#"printf '#!/bin/bash\nwhile :; do /opt/aegis/aegis-server "$@"; sleep 1; done\n' | install /dev/stdin /opt/monitor
+        node() { unit $1 User=aegis Restart=always "ExecStart=/opt/monitor --port $2 --data-dir /var/lib/aegis/$1 --node-id $1"; within 20 serves healthy $2; }
+        node a 9090; node b 9091; aegis-updates --yes adopt --set-up > /dev/null
+        roll 1.1.0 --nodes a; serves 1.1.0; within 20 cmp /opt/aegis/aegis-server /releases/1.1.0
+        pkill -f '^/opt/aegis/aegis-server --port 9091'; within 20 serves 1.1.0 9091
+        within 20 cmp /opt/aegis-updates/b/aegis-server /releases/1.1.0"#,
+    );
+}
+
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
+fn unit_with_two_databases_is_refused() {
+    Host::boot().run(
+        r#"unit both "ExecStart=/bin/sh -c '/opt/aegis/aegis-server --port 9090 & /opt/aegis/aegis-server --port 9091'"
+        within 20 serves healthy 9090; within 20 serves healthy 9091
+        if aegis-updates --yes adopt --set-up --port 9090 2> said; then exit 1; fi
+        grep 'both.service runs the databases on ports' said"#,
+    );
+}
+
 /// The units start `current/aegis-server`, after a script that changes the mode of every file.
 #[test]
 #[ignore = "needs the package and root: cargo xtask lab setups"]

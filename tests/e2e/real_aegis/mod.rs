@@ -26,6 +26,7 @@ mod shortfalls;
 mod single_node;
 mod stand_in;
 mod statements;
+mod three_hosts;
 mod traffic;
 pub mod under_load;
 mod upgrade;

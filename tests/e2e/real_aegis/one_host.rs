@@ -137,32 +137,44 @@ fn host_setups_interrupted_set_up_with_a_node_in_memory() {
     layout.run(&format!(
         r#"curl -fs localhost:9090/api/v1/kv/keys --json '{{"key":"a","value":1}}'
         roll='aegis-updates roll {NEW} --file /releases/{NEW} {FAST}'
-        exits_with 10 in_terminal "$roll" 1 > refusal || {{ cat refusal; false; }}
-        cat refusal; grep -q -e --data-dir refusal; exits_with 1 grep -F '[y/N]' refusal
+        exits_with 10 $roll --yes; all_serve {OLD}
         tail -n 1 screen | grep -e '--nodes axonml,nexusscribe'
-        eval "$(grep '^ *aegis-updates.*--nodes' refusal) --yes"
+        aegis-updates doctor | grep 'on dashboard: .* a reboot or any restart erases its data'
+        in_terminal "$roll" 1 > refusal || {{ cat refusal; false; }}
+        cat refusal; grep -q 'leaves out dashboard' refusal
         serves {NEW} 7001; serves {NEW} 9091; curl -fs localhost:9090/api/v1/kv/keys/a
         aegis-updates status; within 20 status_has ^OK; exits_with 1 status_has 'aegis-updates roll '
         aegis-updates adopt 2>&1 | grep 'no change'
         exits_with 10 $roll --yes; within 20 status_has ^OK
-        eval "$(grep '^ *aegis-updates.*--accept-loss' refusal) --yes"; all_serve {NEW}"#
+        eval "$(grep '^ *aegis-updates.*--accept-loss' refusal) --yes"; all_serve {NEW}
+        aegis-updates node leave --yes; [ -z "$(pgrep -x aegis-updates)" ]; all_serve {NEW}"#
     ));
 }
 
 #[test]
 #[ignore = "needs the package and root: cargo xtask lab setups"]
-fn host_setups_advice_removes_a_departed_peer() {
+fn host_setups_accepted_loss_of_tables_does_not_pause_the_roll() {
+    Layout::boot(Manager::Systemd, Some(9090)).run(&format!(
+        r#"sql() {{ curl -fs -o /dev/null localhost:9090/api/v1/query -H "X-Forwarded-For: 10.0.0.$((RANDOM % 250))" --json "{{\"sql\": \"$1\"}}"; }}
+        sql 'CREATE TABLE orders (id INT)'; sql 'INSERT INTO orders VALUES (1)'
+        for _ in {{1..40}}; do sql 'SELECT * FROM orders'; done
+        aegis-updates adopt --set-up --yes
+        until [ -e stop ]; do sql 'SELECT * FROM orders' || true; sleep 0.1; done > /dev/null 2>&1 &
+        aegis-updates --yes roll {NEW} --file /releases/{NEW} --nodes dashboard --accept-loss sql --soak 8s
+        touch stop; serves {NEW} 9090; exits_with 22 sql 'SELECT * FROM orders'"#
+    ));
+}
+
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
+fn host_setups_unknown_peer_keeps_the_cluster_unarmed() {
     Layout::boot(Manager::Systemd, None).run(
         r#"$SHARED --port 9095 --node-id 'old node;1' --peers 127.0.0.1:9090 > /dev/null 2>&1 &
         has_joined() { curl -fs localhost:9090/api/v1/cluster/peers | grep -q 9095; }
         within 60 has_joined; kill -KILL $!; exits_with 137 wait $!
-        exits_with 3 aegis-updates adopt --set-up --yes
-        for _ in $PORTS; do
-            if aegis-updates adopt --set-up --yes 2> refusal; then break; fi
-            cat refusal; eval "$(grep -o 'curl [^`]*' refusal)"
-            sleep 11 # Two heartbeats, in which a node can learn of the peer again from another.
-        done
-        aegis-updates adopt --set-up --yes; status_has '^OK 3 nodes'"#,
+        aegis-updates adopt --set-up --yes 2> screen || { cat screen; false; }
+        cat screen; grep -q 9095 screen; status_has observe-only
+        $(grep -o 'aegis-updates node arm[^`]*' screen); exits_with 1 status_has observe-only"#,
     );
 }
 
@@ -188,16 +200,16 @@ fn host_setups_single_node_with_a_login() {
 fn host_setups_manual_steps_work_when_pasted() {
     for manager in [Manager::Systemd, Manager::Pm2] {
         Layout::boot(manager, None).run(&format!(
-            r#"exits_with 3 in_terminal 'aegis-updates adopt' 0 > screen
+            r#"curl -fs localhost:7001/api/v1/vault/secrets/a%2Fb -X PUT --json '{{"value": "hush"}}'
+            exits_with 3 in_terminal 'aegis-updates adopt' 0 > screen
             cat screen; grep -q 'adopt --set-up' screen; grep -q secrets screen
             file=/opt/Aegis-DB/ecosystem.config.js
             [ ! -e $file ] || sed -Ei 's|aegis-server(.*--port ([0-9]+))|node-\2/aegis-server\1|' $file
             sed -n "s|ECOSYSTEM_FILE|$file|; /^# The database/,\$p" screen > steps
             . ./steps > /dev/null; all_serve {OLD}
+            curl -fs localhost:7001/api/v1/vault/secrets/a%2Fb | grep hush
             in_terminal 'aegis-updates adopt' 0 | tee screen
-            # The clock check of `doctor` fails if this machine has no time server.
-            sed -n '/^ *aegis-updates doctor/,$p' screen | sed '/doctor/s,$, | sed /^ok/d,' > steps; . ./steps
-            within 20 aegis-updates node arm axonml dashboard nexusscribe
+            $(grep -o 'aegis-updates adopt --set-up' screen) --yes
             within 30 status_has '^OK 3 nodes'"#
         ));
     }

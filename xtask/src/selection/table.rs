@@ -40,6 +40,7 @@ pub const TABLE: &[Selection] = table! {
     // `lab setups` leaves these slow tests to this suite.
     "suites shared-file-cuts": Release("habits"), WithLab, e2e "host_setups::power_cuts::*";
     "suites host-rounds": Release("hosts"), WithLab, e2e "rounds::hosts::random_rounds_do_no_harm";
+    "suites service-files": Release("hosts"), WithLab, e2e "rounds::hosts::shipped_service_files_do_no_harm";
     "suites quorum-rounds": Release("rounds"), WithDatabases, e2e "rounds::quorum::random_rounds_do_no_harm", ROUNDS = "40";
     "suites profiles": Release("profiles"), WithDatabases, e2e "profiles::*";
     "suites aegis-statements": Release("aegis"), WithAegis, e2e "real_aegis::statements::*";

@@ -43,6 +43,11 @@ impl ErrorResponse {
         self.body.code == "cluster_not_ready"
     }
 
+    /// Returns true if another membership change must finish first.
+    pub fn is_membership_changing(&self) -> bool {
+        self.body.code == "membership_changing"
+    }
+
     /// Returns true if the plan's revision has changed since the caller read it.
     pub fn is_revision_mismatch(&self) -> bool {
         self.body.code == "revision_mismatch"

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_api::member::PreviewNode;
+use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plans::Preview;
 use aegis_updates_core::base::text::format_names;
 use aegis_updates_host::process::systemd::shell_quote;
@@ -66,13 +67,29 @@ impl<'a> KnownRefusal<'a> {
     }
 
     pub fn print_advice(&self) {
-        let typed = std::env::args_os()
-            .skip(1)
-            .map(|it| it.to_string_lossy().into_owned());
-        note!(
-            "{}",
-            advice(&Vec::from_iter(typed), &self.groups(), &names(&self.others))
-        );
+        let advice = advice(&typed_arguments(), &self.groups(), &names(&self.others));
+        note!("{advice}");
+    }
+
+    /// Returns the other nodes, if the only objection is that some nodes have no data directory.
+    pub fn without_nodes_in_memory(&self) -> Option<Omission> {
+        let is_in_memory =
+            |node: &&PreviewNode| !node.forecast.cannot_rehearse && !node.forecast.misses_writes;
+        let typed = typed_arguments();
+        if self.others.is_empty()
+            || !self.refusing.iter().all(is_in_memory)
+            || !can_select_nodes(&typed)
+        {
+            return None;
+        }
+        Some(Omission {
+            nodes: NodeRef::names(self.others.iter().map(|it| &it.node)),
+            warning: format!(
+                "this plan leaves out {}, where a restart erases all data because there is no --data-dir",
+                format_names(&names(&self.refusing))
+            ),
+            advice: advice(&typed, &self.groups(), &[]),
+        })
     }
 
     /// Groups the refusing nodes by the flags that they need.
@@ -87,6 +104,28 @@ impl<'a> KnownRefusal<'a> {
         }
         groups
     }
+}
+
+/// A plan without the nodes that would refuse it.
+pub(super) struct Omission {
+    pub nodes: Vec<NodeRef>,
+    pub warning: String,
+    /// The commands for the omitted nodes.
+    pub advice: String,
+}
+
+fn typed_arguments() -> Vec<String> {
+    let arguments = std::env::args_os().skip(1);
+    arguments
+        .map(|it| it.to_string_lossy().into_owned())
+        .collect()
+}
+
+/// Two commands cannot select nodes, and the nodes of a hard fork must restart together.
+fn can_select_nodes(typed: &[String]) -> bool {
+    !typed
+        .iter()
+        .any(|it| matches!(it.as_str(), "continue" | "cutover" | "--hard-fork"))
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -114,11 +153,7 @@ impl Flags<'_> {
 /// Returns the commands that complete a refused plan. A flag covers its whole plan, so each group gets
 /// a plan of its own, after the `others` have tried the release with every check (R19).
 fn advice(typed: &[String], groups: &BTreeMap<Flags<'_>, Vec<&str>>, others: &[&str]) -> String {
-    // These cannot select nodes, and the nodes of a hard fork must restart together.
-    if typed
-        .iter()
-        .any(|it| matches!(it.as_str(), "continue" | "cutover" | "--hard-fork"))
-    {
+    if !can_select_nodes(typed) {
         let flags = Flags {
             losses: groups.keys().flat_map(|it| it.losses.clone()).collect(),
             skips_rehearsal: groups.keys().any(|it| it.skips_rehearsal),

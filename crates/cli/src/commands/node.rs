@@ -106,11 +106,13 @@ pub enum NodeVerb {
         /// Node whose changes to accept
         node: String,
     },
-    /// Stop managing this host and delete the daemon's state
+    /// Remove this host from its cluster and delete the daemon's state
     ///
-    /// Run this on the host itself, after you stop its daemon. The database keeps running. The
-    /// host's identity and previous binaries are deleted, and the configuration is kept. If the
-    /// host has several nodes and no config.toml, all of them leave unless you pass --config.
+    /// Run this on the host itself. After one confirmation, it removes the member, stops and disables
+    /// the daemon, and deletes the host's identity and previous binaries. The database keeps running,
+    /// and the configuration is kept. If the daemon is already stopped, it contacts no other host and
+    /// only deletes the state. If the host has several nodes and no config.toml, all of them leave
+    /// unless you pass --config.
     Leave {
         /// Path to the daemon's configuration file
         #[arg(long, default_value = DEFAULT_CONFIG, value_name = "FILE")]

@@ -11,6 +11,7 @@ use aegis_updates_api::plans::{
 };
 use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::plans::origins::archive_digest;
+use aegis_updates_core::plans::spec::Kind;
 use aegis_updates_core::released_text;
 
 use super::forecast::{KnownRefusal, warn_of_consent};
@@ -39,14 +40,25 @@ pub(crate) async fn run_plan(
     detach: bool,
     describe_preview: impl Fn(&Preview) -> Result<String, String>,
 ) -> CommandResult {
-    let preview: Preview = session.client.preview_plan(&body).await?;
+    let mut preview: Preview = session.client.preview_plan(&body).await?;
     if let Some(running) = find_same_roll(session, &preview).await? {
         note!(
             "{running} is already rolling this release on these nodes, with the options that it was given"
         );
         return follow(session, &running.to_string(), detach).await;
     }
-    let description = describe_preview(&preview).map_err(Failure::NotConfirmed)?;
+    let mut description = describe_preview(&preview).map_err(Failure::NotConfirmed)?;
+    // A scope has its own approvers, so a list of nodes cannot replace it.
+    let can_narrow = will_ask(session) && body.kind == Kind::Update && body.scope.is_none();
+    let omission = KnownRefusal::find(&preview)
+        .filter(|_| can_narrow)
+        .and_then(|it| it.without_nodes_in_memory());
+    if let Some(omission) = &omission {
+        body.nodes = Some(omission.nodes.clone());
+        preview = session.client.preview_plan(&body).await?;
+        preview.cautions.push(omission.warning.clone());
+        description = describe_preview(&preview).map_err(Failure::NotConfirmed)?;
+    }
     // A script still gets its plan, whose ID and result it may read.
     let refusal = KnownRefusal::find(&preview);
     if let Some(refusal) = refusal.as_ref().filter(|_| will_ask(session)) {
@@ -88,6 +100,9 @@ pub(crate) async fn run_plan(
     let exit = follow(session, &id, detach).await?;
     if let Some(refusal) = refusal.filter(|_| exit == Exit::PlanFailed) {
         refusal.print_advice();
+    }
+    if let Some(omission) = omission.filter(|_| exit == Exit::Reached && !detach) {
+        note!("{}", omission.advice);
     }
     Ok(exit)
 }

@@ -168,6 +168,9 @@ pub fn outdated(node: &NodeName) -> Wait {
         )
 }
 
+/// The code of `removed`.
+pub const REMOVED_MEMBER: &str = "removed_member";
+
 /// The queried member was removed from the cluster.
 pub fn removed(node: &NodeName, is_serving: bool) -> Wait {
     let rotation = if is_serving {
@@ -178,7 +181,7 @@ pub fn removed(node: &NodeName, is_serving: bool) -> Wait {
     let detail = format!(
         "{node} was removed from the cluster, and the state shown here is stale. {rotation}"
     );
-    Wait::needs_operator("removed_member", node, detail)
+    Wait::needs_operator(REMOVED_MEMBER, node, detail)
         .help("to rejoin, on another host", JOIN_TOKEN_COMMAND)
         .suggest(
             "then, on this host, with its daemon stopped",

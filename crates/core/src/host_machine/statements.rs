@@ -13,6 +13,7 @@ use crate::base::duration::Millis;
 use crate::base::ids::Generation;
 use crate::fleet::intent::Goal;
 use crate::fleet::observation::{IntentResult, Report};
+use crate::plans::data_policy::SQL;
 use crate::plans::progress::Step;
 use crate::state_machine::statements::Watch;
 use crate::statements::{Baseline, Counters, History, Judgement, Unread, Verdict, judge};
@@ -178,8 +179,11 @@ pub(super) fn track(context: &mut StepContext) {
     let Some(work) = &mut context.ledger.work else {
         return;
     };
+    // Once the operator has accepted a loss of tables, failing statements say nothing about the release.
+    let policy = work.intent.data_policy.as_ref();
     if watch == Watch::Off
         || !tracker.is_supported
+        || policy.is_some_and(|it| it.accepts(SQL))
         || !matches!(work.intent.goal, Goal::Update { .. })
     {
         return;

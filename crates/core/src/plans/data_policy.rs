@@ -19,6 +19,9 @@ pub const OTHER_FILES: &str = "other-files";
 /// list it in `accept_loss` if a host cannot store those writes.
 pub const REPLICATED_WRITES: &str = "replicated-writes";
 
+/// The data model that clients' statements use.
+pub(crate) const SQL: &str = "sql";
+
 /// The `detail` of a plan that is paused for a review. It is stored, so it can never change.
 pub const REVIEW_PAUSE: &str = "rollback_would_lose_data";
 

@@ -184,7 +184,7 @@ pub async fn execute(
         }
         Job::ReadUnit(unit, running) => encode_status(
             Systemd::new(&unit)
-                .next_start(install, &running)
+                .next_start(install, &running, crate::process::systemd::Sight::Full)
                 .await
                 .map(|it| it.launch.ok()),
         ),

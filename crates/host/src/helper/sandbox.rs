@@ -4,8 +4,9 @@
 //! device. A binary therefore runs with its real arguments, and cannot reach peers, clients or live
 //! data. The private PID namespace makes the kernel kill it if the helper dies.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
 use aegis_updates_core::data::unknown::Unknown;
@@ -15,7 +16,9 @@ use tokio::process::Command;
 
 use super::tools::{run_ip, run_tool, tool_command};
 use crate::copies::{SCRATCH, Store};
+use crate::process::launch_inputs::read_start;
 use crate::process::proc;
+use crate::process::systemd::credentials;
 use crate::storage::files::{self, io_context};
 use crate::system::session::{Owner, as_user};
 
@@ -34,6 +37,9 @@ pub struct Confinement {
     read_only: BTreeSet<PathBuf>,
     writable: BTreeSet<PathBuf>,
     no_new_privileges: bool,
+    /// The source of each of the unit's credentials, by the path at which the database reads it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    credentials: BTreeMap<PathBuf, PathBuf>,
 }
 
 impl Confinement {
@@ -42,6 +48,7 @@ impl Confinement {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
         let mut confinement = Self {
             no_new_privileges: status.lines().any(|line| line == "NoNewPrivs:\t1"),
+            credentials: credentials::sources(pid),
             ..Self::default()
         };
         let process = procfs::process::Process::new(pid.cast_signed());
@@ -63,6 +70,32 @@ impl Confinement {
             confinement.writable.clear();
         }
         confinement
+    }
+
+    /// Loads the credentials as the unit's next start would. Those of the live database are gone
+    /// while it is stopped, and outdated after a renewal.
+    async fn load_credentials(&self, owner: Option<&Owner>) -> Result<(), Unknown> {
+        const BYTES_MAX: u64 = 1 << 20;
+        let Some(directory) = self.credentials.keys().next().map(|it| files::parent(it)) else {
+            return Ok(());
+        };
+        // The unit may also have encrypted credentials, which only systemd can load.
+        let live = fs::read_dir(directory).into_iter().flatten().flatten();
+        let mut sources = BTreeMap::from_iter(live.map(|it| (it.path(), it.path())));
+        sources.extend(self.credentials.clone());
+        let read =
+            |(path, source): (PathBuf, PathBuf)| Some((path, read_start(&source, BYTES_MAX)?));
+        let contents = Vec::from_iter(sources.into_iter().filter_map(read));
+        let root = Path::new(credentials::DIRECTORY);
+        run_mount(&["-t", "tmpfs", "-o", "mode=755", "tmpfs"], root).await?;
+        files::create_public_dirs(directory).map_err(io_context("create", directory))?;
+        for (path, content) in contents {
+            let created = fs::write(&path, content)
+                .and_then(|()| fs::set_permissions(&path, fs::Permissions::from_mode(0o400)))
+                .and_then(|()| chown(&path, owner.map(|it| it.user), None));
+            created.map_err(io_context("write", &path))?;
+        }
+        Ok(())
     }
 
     /// Makes the same directories read-only. A mount point that exists only for the database, such
@@ -112,6 +145,7 @@ pub async fn isolate(
     let _ = fs::write("/proc/self/oom_score_adj", "1000");
 
     confinement.restrict_mounts().await;
+    confinement.load_credentials(owner).await?;
     let is_empty = data_dir == Path::new(EMPTY_DATA_DIR);
     if !is_empty {
         let mounted = mount_scratch(data_dir, owner).await?;

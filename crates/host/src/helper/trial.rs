@@ -381,7 +381,7 @@ async fn wait_until_healthy(
         wait_result = timeout(limit.as_duration(), until_healthy) => wait_result,
     };
     wait_result.map_err(|_| {
-        anyhow!("was not healthy after {limit}, the plan's --verify-deadline ({last_probe})")
+        anyhow!("was not healthy after {limit}, the plan's --verify-deadline, without network access to its peers ({last_probe})")
     })
 }
 

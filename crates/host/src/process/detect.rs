@@ -70,7 +70,7 @@ pub fn detect_manager(pid: u32) -> DetectedManager {
     }
     let group = proc::control_group(pid).unwrap_or_default();
     if is_user_unit(&group) {
-        let program = "systemd --user".to_owned();
+        let program = format!("systemd --user ({})", unit_of(&group).unwrap_or_default());
         return DetectedManager::Other { program };
     }
     match unit_of(&group) {

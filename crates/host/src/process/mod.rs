@@ -24,7 +24,7 @@ mod external;
 pub mod hand_back;
 mod idle;
 pub mod launch;
-mod launch_inputs;
+pub(crate) mod launch_inputs;
 pub mod lock;
 mod other_program;
 #[cfg(test)]

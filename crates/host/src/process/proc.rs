@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use procfs::FromRead as _;
@@ -59,6 +59,20 @@ pub fn runs_shared(pid: u32, install: &Install) -> bool {
     executable_path(pid).is_some_and(|path| install.is_shared(&path))
 }
 
+/// Returns whether the process is executing the file at `path`. Its own path for that file differs
+/// under a bind mount.
+pub fn executes(pid: u32, path: &Path) -> bool {
+    let inode = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+    inode(path).is_some_and(|it| Some(it) == inode(format!("/proc/{pid}/exe").as_ref()))
+}
+
+/// Returns the path by which the process was started, with its symbolic links.
+pub(crate) fn started_path(pid: u32) -> Option<PathBuf> {
+    let program = execve_path(pid).or_else(|| command_line(pid)?.first().map(PathBuf::from))?;
+    let working_dir = fs::read_link(format!("/proc/{pid}/cwd")).ok()?;
+    Some(working_dir.join(program).components().collect())
+}
+
 /// Returns the parent's PID, or `None` for PID 1 and for a process that no longer exists.
 pub fn parent(pid: u32) -> Option<u32> {
     let parent = u32::try_from(read_stat(pid)?.ppid).ok()?;
@@ -92,10 +106,7 @@ pub fn executable_path(pid: u32) -> Option<PathBuf> {
     if path != Path::new("/") {
         return Some(path);
     }
-    let program = execve_path(pid).or_else(|| command_line(pid)?.first().map(PathBuf::from))?;
-    let path = fs::read_link(format!("/proc/{pid}/cwd"))
-        .ok()?
-        .join(program);
+    let path = started_path(pid)?;
     Some(path.canonicalize().unwrap_or(path))
 }
 
@@ -263,6 +274,10 @@ pub fn listening(port: u16) -> io::Result<Listening> {
             find_socket_owner(&inodes)?
         },
     })
+}
+
+pub fn listens_on(pid: u32, port: u16) -> bool {
+    listening_inodes(port).is_ok_and(|inodes| holds_any_socket(pid, &inodes))
 }
 
 /// Returns the port on which the process listens instead of `port`. Returns `None` if it listens on

@@ -14,7 +14,7 @@ use anyhow::bail;
 use serde::{Deserialize, Serialize};
 
 use super::detect::{DetectedManager, detect_manager};
-use super::{ChangeError, Systemd, pm2, proc, systemd};
+use super::{ChangeError, Systemd, pm2, proc};
 use crate::installation::install::{Install, resolve};
 use crate::installation::start_lock;
 
@@ -67,14 +67,18 @@ impl Relocation {
     }
 }
 
-/// Fails unless PM2 or systemd runs process `pid` without a wrapper. Blocking.
+/// Fails unless a plan can make the manager of process `pid` start another file. systemd mounts that
+/// file for any wrapper, but PM2 must name the binary itself. Blocking.
 pub fn check_movable(pid: u32) -> anyhow::Result<()> {
     let program = match detect_manager(pid) {
-        DetectedManager::Pm2 { .. } => proc::environment(pid)
-            .and_then(|mut variables| variables.remove("pm_exec_path"))
-            .map(PathBuf::from),
-        DetectedManager::Systemd { unit } => systemd::program::query(&unit),
-        _ => bail!("the database runs under neither PM2 nor systemd"),
+        DetectedManager::Systemd { .. } => return Ok(()),
+        DetectedManager::Pm2 { name, home } => pm2::started_binary(&pm2::App { name, home }),
+        DetectedManager::Other { program } => bail!("the database is managed by `{program}`"),
+        DetectedManager::Builtin
+        | DetectedManager::Unmanaged
+        | DetectedManager::InsideUnit { .. } => {
+            bail!("the database runs under neither PM2 nor systemd")
+        }
     };
     match program.as_deref() {
         Some(program) if proc::is_executing(pid, &[resolve(program)]) => Ok(()),

@@ -38,6 +38,19 @@ pub async fn remaining_export(helper: &Helper) -> Option<String> {
     })
 }
 
+/// Returns an export that may hold the only copy of some secrets, because no process has them yet.
+pub async fn unimported_export(helper: &Helper) -> Option<std::path::PathBuf> {
+    let from_stop = stop_export::path(helper);
+    if from_stop.exists() {
+        return Some(from_stop);
+    }
+    let path = paths(helper).into_iter().find(|path| path.exists())?;
+    let records = State::load(helper).await.ok().map(|it| it.records);
+    let is_imported =
+        records.is_some_and(|it| !it.carry().is_import_due && running_holder(it.carry()).is_some());
+    (!is_imported).then_some(path)
+}
+
 fn current_boot() -> Option<Digest> {
     Some(boot_clock::BootClock::read().ok()?.now().boot)
 }

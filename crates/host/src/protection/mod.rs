@@ -60,7 +60,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-pub use self::carry::remaining_export;
+pub use self::carry::{remaining_export, unimported_export};
 pub use self::fence::find_obstacle;
 use self::launcher::Helper;
 use self::session::Session;

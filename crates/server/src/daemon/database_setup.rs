@@ -1,9 +1,11 @@
 //! The warnings of `doctor` about how the database replicates and is restarted.
 
 use aegis_updates_host::adapter::Adapter;
+use aegis_updates_host::adapter::aegis::command_line::CommandLine;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
+use aegis_updates_host::process::launch::Launch;
 use aegis_updates_host::process::pm2::{App, BootRisk, boot_risk, pm2_shell_command};
-use aegis_updates_host::process::systemd::drop_in_command;
+use aegis_updates_host::process::systemd::{drop_in_command, find_rival};
 
 use super::host;
 use crate::config::Config;
@@ -41,6 +43,31 @@ pub(super) fn boot_warning(pid: u32) -> Option<String> {
             "{risk}. Once everything that should start at boot is online in PM2, run `{pm2} save`"
         ),
     })
+}
+
+/// Fails if process `pid` was started by hand, and a unit would start the same database.
+pub(super) fn check_no_rival_unit(pid: u32, port: u16) -> Option<String> {
+    if matches!(
+        detect_manager(pid),
+        DetectedManager::Systemd { .. } | DetectedManager::Pm2 { .. }
+    ) {
+        return None;
+    }
+    let unit = find_rival(pid, port)?;
+    Some(format!(
+        "the database on port {port} (PID {pid}) was not started by {unit}, which would start it too and take its \
+         port during a restart. Run `systemctl disable --now {unit}`, or replace the process with that unit before \
+         you adopt it"
+    ))
+}
+
+/// Warns if Aegis keeps its data only in memory.
+pub(super) fn memory_warning(pid: u32) -> Option<&'static str> {
+    let line = CommandLine::of(&Launch::from_pid(pid)?);
+    line.data_dir.is_none().then_some(
+        "the database has no --data-dir, so a reboot or any restart erases its data. A roll that includes it needs \
+         `--accept-loss`",
+    )
 }
 
 /// Returns `None` if no external process manager restarts the process after a crash.

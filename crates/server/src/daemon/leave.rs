@@ -11,7 +11,7 @@ use aegis_updates_host::process::relocation::Relocation;
 use aegis_updates_host::protection::stop_unit;
 use aegis_updates_host::storage::files;
 use aegis_updates_host::storage::files::io_context;
-use aegis_updates_host::{binary, copies};
+use aegis_updates_host::{binary, copies, protection};
 
 use super::data_directory::DataDirectory;
 use super::identity::Identity;
@@ -60,6 +60,11 @@ pub async fn leave(config: &Config, path: &Path) -> anyhow::Result<Departure> {
         steps,
         copies: data.as_deref().map_or(Ok(Vec::new()), copies::store_paths),
     })
+}
+
+/// Returns the file in the data directory that may be the only copy of some secrets.
+pub async fn unimported_export(config: &Config, path: &Path) -> Option<PathBuf> {
+    protection::unimported_export(&super::data_helper::helper(config, path)).await
 }
 
 /// Returns the database's service to the operator, and keeps the daemon's state. The daemon must not

@@ -4,7 +4,6 @@
 use std::path::Path;
 
 use aegis_updates_host::process::launch::Launch;
-use aegis_updates_host::process::systemd::shell_quote;
 use aegis_updates_host::protection::catalog::Catalog;
 use aegis_updates_host::protection::stop_export;
 use aegis_updates_host::protection::stop_unit::{self, StopUnit, TIME_LIMIT};
@@ -34,6 +33,11 @@ pub(super) fn unit(config: &Config, path: &Path) -> Option<StopUnit> {
         path.into(),
     ];
     Some(StopUnit::new(config.node.name.to_string(), prefix, export))
+}
+
+/// Whether the configuration asks for an export that a shutdown would not make yet.
+pub fn is_pending(config: &Config) -> bool {
+    config.database.exports_at_shutdown() && !stop_unit::exists(config.node.name.as_str())
 }
 
 /// Runs `aegis-updates export-secrets`.
@@ -94,11 +98,12 @@ pub(super) async fn check(config: &Config, path: &Path, pid: Option<u32>) -> Opt
             Some(unit) if database.exports_at_shutdown() => empties(&format!(
                 "The export is not active. Run `systemctl restart {unit}`; `journalctl -u {unit}` shows any error"
             )),
-            Some(unit) => empties(&format!(
-                "To keep the secrets in a plain-text file meanwhile, run `sed -i -e '/^export_at_shutdown/d' \
-                 -e '/^\\[database\\]/a export_at_shutdown = true' {} && systemctl try-restart {unit}`",
-                shell_quote(&path.to_string_lossy())
-            )),
+            Some(_) if database.export_at_shutdown.is_some() => {
+                empties("`database.export_at_shutdown` is off")
+            }
+            Some(_) => empties(
+                "To keep the secrets in a plain-text file meanwhile, run `aegis-updates adopt --set-up`, which also arms this host's nodes",
+            ),
         }
     };
     Some(Finding {

@@ -2,6 +2,7 @@
 //! running a command inside the same sandbox. All functions block.
 
 use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -92,6 +93,11 @@ impl DaemonUnit {
     /// Returns whether the daemon has stopped.
     pub fn stop(&self) -> bool {
         systemctl(&["stop", &self.name()]).is_some()
+    }
+
+    /// Returns whether the daemon has stopped, and stays stopped after a reboot.
+    pub fn disable_and_stop(&self) -> bool {
+        systemctl(&["disable", "--now", &self.name()]).is_some()
     }
 
     pub fn is_enabled(&self) -> bool {
@@ -241,7 +247,9 @@ fn required_settings(config: &Config, instance: Option<&str>) -> Vec<String> {
 
 /// Runs `systemctl` and returns its output if it succeeds.
 fn systemctl(arguments: &[&str]) -> Option<String> {
-    let output = Command::new("systemctl").args(arguments).output().ok()?;
+    // In its own process group, Ctrl-C does not make it fail as if the unit were at fault.
+    let mut command = Command::new("systemctl");
+    let output = command.args(arguments).process_group(0).output().ok()?;
     output
         .status
         .success()

@@ -1,110 +1,118 @@
-//! Runs `adopt --set-up`, which turns the databases on this host into a cluster that is ready for a
-//! roll. It restarts no database.
+//! Runs `adopt --set-up`, which makes the databases on this host members of a cluster that is ready
+//! for a roll. It restarts no database.
 //!
 //! Each step reads what is already done from the files and the cluster, so repeating the command
 //! continues an interrupted run.
 
+mod checks;
 mod cluster;
+mod hosts;
 mod private_copy;
 mod text;
 
 use std::collections::BTreeSet;
 use std::fs::File;
+use std::io::{IsTerminal as _, stderr};
 use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
 
-use aegis_updates_api::summary::Verdict;
+use aegis_updates_api::client::Client;
+use aegis_updates_api::summary::{Summary, Verdict};
 use aegis_updates_cli::commands::status;
 use aegis_updates_cli::output::term::{self, note};
 use aegis_updates_cli::{Exit, Globals, output};
-use aegis_updates_server::daemon::adopt::{self, AdoptOptions, Adoption, GeneratedConfig};
+use aegis_updates_core::access::secret::JoinTicket;
+use aegis_updates_server::config::check::host_is_local;
+use aegis_updates_server::config::database::Adapter;
+use aegis_updates_server::daemon::adopt::{
+    self, AdoptOptions, Adoption, GeneratedConfig, OtherHost, credentials,
+};
 use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
+use aegis_updates_server::daemon::{Identity, bootstrap, shutdown_export};
 use anyhow::{Context as _, anyhow, bail};
 use serde_json::json;
+use tokio::time::{Instant, sleep};
 
-use self::cluster::Daemon;
-use super::doctor::{self, Status};
+use self::hosts::Members;
+use self::text::Role;
 use super::host_setup::{refuse_overwrite, web_page, write_drop_in};
+use super::local_daemon::{Daemon, NO_UNITS, POLL_INTERVAL, TIMEOUT, report};
 use super::login::{self, Mode};
-use super::{fail, fail_storage};
+use super::{fail, fail_storage, prompt};
 
 const LOCK_PATH: &str = "/run/aegis-updates.set-up.lock";
 
 pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> {
     let _lock = lock().map_err(|message| fail(Exit::Refused, message))?;
-    let Adoption {
-        configs,
-        left_out,
-        warnings,
-        exports_at_shutdown,
-        ..
-    } = adopt::adopt(options).map_err(|message| fail(Exit::Refused, message))?;
-    refuse_overwrite(&configs)?;
+    prompt::explain_interruption();
+    let adoption = adopt::adopt(options).map_err(|message| fail(Exit::Refused, message))?;
+    let (configs, other_hosts) = (&adoption.configs, &adoption.other_hosts);
+    refuse_overwrite(configs)?;
     if configs
         .iter()
         .any(|it| DaemonUnit::for_config(&it.path).is_none())
     {
-        return Err(fail(Exit::Refused, text::NO_UNITS));
+        return Err(fail(Exit::Refused, NO_UNITS));
     }
-    let nodes: Vec<_> = configs.iter().map(|config| &config.node).collect();
-    // An added node is described alone.
-    let has_new = configs.iter().any(|it| !it.is_adopted);
-    let described = || configs.iter().filter(|it| !has_new || !it.is_adopted);
-    let new_nodes = Vec::from_iter(described().map(|it| &it.node));
-    let is_addition = new_nodes.len() < nodes.len();
-    note!(
-        "{}",
-        text::plan(
-            &new_nodes,
-            &left_out,
-            is_addition,
-            exports_at_shutdown && has_new
-        )
-    );
-    for line in BTreeSet::from_iter(described().flat_map(|config| &config.install_note)) {
-        note!("{line}");
+    let role = match options.join {
+        _ if has_member() => Role::Member,
+        true => Role::Joiner,
+        false if other_hosts.is_empty() => Role::OnlyHost,
+        false => Role::FirstHost,
+    };
+    if role == Role::FirstHost {
+        hosts::refuse_second_cluster(other_hosts).await?;
     }
-    for warning in &warnings {
-        note!("warning: {warning}");
+    if role == Role::Joiner {
+        configs.iter().try_for_each(require_reachable)?;
     }
+    let mode = Mode::after_confirmation(globals);
+    let shown = describe(&adoption, role, mode).await?;
     aegis_updates_cli::ask(globals.yes, "Continue?").map_err(|failure| failure.report())?;
+    let ticket = (role == Role::Joiner)
+        .then(|| read_ticket(globals))
+        .transpose()?;
 
     let (mut daemons, mut changed) = (Vec::new(), false);
-    for generated in &configs {
+    for generated in configs {
         changed |= private_copy::provide(generated).await?;
     }
-    for generated in &configs {
-        if !generated.is_adopted {
-            generated.write().map_err(fail_storage)?;
-        }
-        changed |= login::set_up(generated, Mode::after_confirmation(globals)).await;
+    for generated in configs {
+        changed |= configure(generated, adoption.exports_at_shutdown, mode).await?;
         daemons.push(prepare(generated).await?);
     }
-    check_new_nodes(&daemons).await?;
+    checks::require_passed(&daemons, shown).await?;
     let others = cluster::other_members(&daemons)?;
     let client = cluster::connect(daemons.iter().chain(&others))?;
-    changed |= cluster::form(&daemons, &others, &client).await?;
+    changed |= cluster::form(&daemons, &others, ticket.as_ref(), &client).await?;
+    let members = Members::read(&client).await?;
+    if options.join && !members.spans_hosts() {
+        return Err(fail(Exit::Refused, text::HAS_OWN_CLUSTER));
+    }
+    let own = Vec::from_iter(daemons.iter().map(|it| &it.config.node.name));
+    for node in members.to_arm(&own, !other_hosts.is_empty(), options.join) {
+        changed |= client
+            .arm_node(node.as_str())
+            .await
+            .map_err(report)?
+            .changed;
+    }
     let summary = cluster::wait_until_started(&client).await?;
-
     if !changed {
         note!("no change: already set up");
     }
-    term::remark(&format!(
-        "\n{}\n",
-        status::screen(&summary, false).join("\n").trim_end()
-    ));
-    if let Some(daemon) = daemons.iter().min_by_key(|it| it.config.listen.api.port())
-        && !is_addition
-    {
-        note!("The web page is at {}", web_page(&daemon.config));
-    }
-    if matches!(
-        summary.verdict,
-        Verdict::Attention | Verdict::Starting | Verdict::NoQuorum
-    ) {
-        return Err(fail(Exit::NeedsOperator, text::NOT_READY));
-    }
-    if !is_addition || new_nodes.iter().any(|it| it.data_dir.is_none()) {
-        note!("{}", text::next_steps(&nodes, summary.nodes.len()));
+    require_ready(&summary)?;
+    wait_for_exports(&daemons).await?;
+
+    print_web_page(&daemons);
+    let missing = members.missing(other_hosts);
+    if missing.is_empty() {
+        let nodes = Vec::from_iter(configs.iter().map(|it| &it.node));
+        note!("{}", text::first_roll(&nodes, summary.nodes.len()));
+    } else if options.join {
+        note!("{}", text::remaining_hosts(&missing));
+    } else {
+        print_tokens(&client, &missing, members.spans_hosts()).await?;
     }
     let paths: Vec<_> = configs.iter().map(|config| &config.path).collect();
     let result = json!({ "changed": changed, "configs": paths, "cluster": summary.cluster });
@@ -128,6 +136,73 @@ fn lock() -> anyhow::Result<File> {
     Ok(file)
 }
 
+fn has_member() -> bool {
+    adopt::installed_configs().iter().any(|(_, it)| {
+        let is_aegis = it.database.adapter == Adapter::Aegis;
+        is_aegis && !matches!(Identity::load(&it.node.data_dir, &it.node.name), Ok(None))
+    })
+}
+
+/// A configuration from an earlier set-up of one host is not rewritten.
+fn require_reachable(generated: &GeneratedConfig) -> Result<(), Exit> {
+    let config = generated
+        .load()
+        .map_err(|error| fail(Exit::Configuration, error))?;
+    if host_is_local(&config.listen.members_address()) {
+        return Err(fail(Exit::Configuration, text::on_loopback(generated)));
+    }
+    Ok(())
+}
+
+/// Prints the nodes, the steps and the warnings. Returns the warnings of `doctor`.
+async fn describe(adoption: &Adoption, role: Role, mode: Mode) -> Result<BTreeSet<String>, Exit> {
+    // An added node is described alone.
+    let has_new = adoption.configs.iter().any(|it| !it.is_adopted);
+    let configs = adoption.configs.iter();
+    let described = Vec::from_iter(configs.filter(|it| !has_new || !it.is_adopted));
+    note!("{}", text::plan(adoption, &described, role));
+    for line in BTreeSet::from_iter(described.iter().flat_map(|it| &it.install_note)) {
+        note!("{line}");
+    }
+    for warning in &adoption.warnings {
+        note!("warning: {warning}");
+    }
+    checks::warn(&described, mode).await
+}
+
+/// A join token gives root on every host, so it is never an argument and is never shown.
+fn read_ticket(globals: &Globals) -> Result<JoinTicket, Exit> {
+    let text = match prompt::hidden_line("Join token (not shown): ") {
+        None if globals.yes => prompt::line(""),
+        typed => typed,
+    };
+    let ticket = text.unwrap_or_default().parse();
+    ticket.map_err(|_| fail(Exit::Usage, text::MALFORMED_TOKEN))
+}
+
+/// Writes the configuration and the login, and restarts a daemon that runs with an earlier
+/// configuration. Returns whether anything changed.
+async fn configure(generated: &GeneratedConfig, exports: bool, mode: Mode) -> Result<bool, Exit> {
+    if !generated.is_adopted {
+        generated.write().map_err(fail_storage)?;
+    }
+    let before = Daemon::load(&generated.path)?;
+    let has_new_login = login::set_up(generated, mode, before.unit.is_active()).await;
+    let enables_export = exports && before.config.database.export_at_shutdown.is_none();
+    if enables_export {
+        credentials::enable_export(&generated.path).map_err(fail_storage)?;
+    }
+    // An interrupted run may have enabled the export without restarting the daemon.
+    let after = Daemon::load(&generated.path)?;
+    let is_outdated = shutdown_export::is_pending(&after.config)
+        || after.config.database.credentials_file != before.config.database.credentials_file;
+    if is_outdated && after.unit.is_active() {
+        after.unit.stop();
+        after.start()?;
+    }
+    Ok(has_new_login || enables_export)
+}
+
 /// Creates the other files that a configured daemon needs for its first start.
 async fn prepare(generated: &GeneratedConfig) -> Result<Daemon, Exit> {
     let daemon = Daemon::load(&generated.path)?;
@@ -139,26 +214,69 @@ async fn prepare(generated: &GeneratedConfig) -> Result<Daemon, Exit> {
     Ok(daemon)
 }
 
-/// Runs the checks of `doctor` for the nodes that are not members yet.
-async fn check_new_nodes(daemons: &[Daemon]) -> Result<(), Exit> {
-    let (mut warnings, mut failures) = (BTreeSet::new(), String::new());
-    for daemon in daemons.iter().filter(|daemon| daemon.cluster.is_none()) {
-        for check in doctor::diagnose(&daemon.config, &daemon.path).await.checks {
-            let Some(message) = check.message else {
-                continue;
-            };
-            // The members on one host share its clock.
-            if check.status == Status::Fail && check.name != "clock" {
-                failures += &format!("{}: {}: {message}\n", daemon.path.display(), check.name);
-            } else {
-                warnings.insert(message);
-            }
+/// Prints the status, in full only if it needs attention.
+fn require_ready(summary: &Summary) -> Result<(), Exit> {
+    let screen = status::screen(summary, false);
+    if matches!(
+        summary.verdict,
+        Verdict::Attention | Verdict::Starting | Verdict::NoQuorum
+    ) {
+        term::remark(screen.join("\n").trim_end());
+        return Err(fail(Exit::NeedsOperator, text::NOT_READY));
+    }
+    screen.iter().take(1).for_each(|line| term::remark(line));
+    Ok(())
+}
+
+/// Waits until a restart by hand keeps the secrets, because a script may restart the database next.
+async fn wait_for_exports(daemons: &[Daemon]) -> Result<(), Exit> {
+    let deadline = Instant::now() + TIMEOUT;
+    // A daemon under another process manager cannot make the export, which `doctor` reports.
+    let is_pending = |it: &&Daemon| shutdown_export::is_pending(&it.config) && it.unit.is_active();
+    while let Some(daemon) = daemons.iter().find(is_pending) {
+        if Instant::now() > deadline {
+            let (name, unit) = (&daemon.config.node.name, daemon.unit.name());
+            let message = format!(
+                "the cluster is set up, but a reboot would not keep the secrets of {name} yet. \
+                 `journalctl -u {unit}` shows the cause"
+            );
+            return Err(fail(Exit::NeedsOperator, message));
         }
+        sleep(POLL_INTERVAL).await;
     }
-    warnings.iter().for_each(|text| note!("warning: {text}"));
-    if failures.is_empty() {
-        return Ok(());
+    Ok(())
+}
+
+fn print_web_page(daemons: &[Daemon]) {
+    let Some(daemon) = daemons.iter().min_by_key(|it| it.config.listen.api.port()) else {
+        return;
+    };
+    let (address, token) = (web_page(&daemon.config), cluster::ADMIN_TOKEN_PATH);
+    // The file outlasts the membership of the host that created a cluster.
+    let is_founder = daemons
+        .iter()
+        .any(|it| bootstrap::founded_here(&it.config, None).is_some());
+    match is_founder && Path::new(token).exists() {
+        true => note!("The web page is at {address}, and its token is in {token}."),
+        false => note!(
+            "The web page is at {address}. For a token, run `aegis-updates token create --role admin`."
+        ),
     }
-    let message = format!("these checks failed:\n{failures}{}", text::REPEAT);
-    Err(fail(Exit::Configuration, message))
+}
+
+/// Prints tokens only to a terminal, because other output ends up in logs.
+async fn print_tokens(client: &Client, hosts: &[&OtherHost], is_armed: bool) -> Result<(), Exit> {
+    if stderr().is_terminal() {
+        note!("{}", text::TOKENS_FOLLOW);
+        for host in hosts {
+            let ticket = cluster::create_ticket(client).await?;
+            term::remark(&format!("  {}: {}", host.name, ticket.reveal()));
+        }
+    } else {
+        note!("{}", text::join_without_terminal(hosts));
+    }
+    if !is_armed {
+        note!("{}", text::IF_NO_HOST_JOINS);
+    }
+    Ok(())
 }

@@ -9,7 +9,8 @@ use aegis_updates_host::storage::files;
 use aegis_updates_server::daemon::adopt::{self, GeneratedConfig};
 use aegis_updates_server::daemon::doctor::is_daemon_running;
 
-use super::cluster::{self, Daemon};
+use super::cluster;
+use crate::daemon::command::local_daemon::Daemon;
 use crate::daemon::command::{fail, fail_storage};
 
 /// Returns whether the node needed a copy. The configuration changes last, so a repeated run

@@ -1,22 +1,43 @@
 //! What `adopt --set-up` prints before its question and at its end.
 
-use aegis_updates_host::process::detect::DetectedManager;
-use aegis_updates_server::daemon::adopt::DetectedNode;
+use std::path::Path;
 
-pub const REPEAT: &str = "Correct that, and repeat the command";
-pub const NO_UNITS: &str = "`--set-up` needs systemd and the units aegis-updates.service and aegis-updates@.service. \
-    Nothing was changed. Install the package or the tarball, or run `aegis-updates adopt` for the manual steps";
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_host::process::detect::DetectedManager;
+use aegis_updates_server::daemon::adopt::{Adoption, DetectedNode, GeneratedConfig, OtherHost};
+
 pub const NOT_READY: &str =
     "the cluster is set up, but its status is not OK. Run `aegis-updates explain` for the cause";
+pub const MALFORMED_TOKEN: &str = "that is not a join token, which is one word that starts with `auj_`. Nothing was \
+    changed. To create one, run `aegis-updates cluster join-token` on a member";
+pub const BAD_TOKEN: &str = "the cluster rejected the join token, which is wrong, already used or expired. To create \
+    another, run `aegis-updates cluster join-token` on a member. Then repeat this command";
+pub const HAS_OWN_CLUSTER: &str = "this host has started a cluster of its own, so it cannot join another. Run \
+    `aegis-updates node leave`, and repeat this command";
+pub const TOKENS_FOLLOW: &str = "Within an hour, run `aegis-updates adopt --set-up --join` on each other host, and paste its token:";
+pub const IF_NO_HOST_JOINS: &str =
+    "If no other host will join, run `aegis-updates node arm --all` instead.";
 
-/// Lists the nodes and the steps.
-pub fn plan(nodes: &[&DetectedNode], left_out: &[u16], is_addition: bool, exports: bool) -> String {
+/// This host's part in the cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    OnlyHost,
+    /// It starts a cluster that the hosts of its peers will join.
+    FirstHost,
+    Joiner,
+    /// One of its nodes is a member already.
+    Member,
+}
+
+/// Lists the `described` nodes and the steps.
+pub fn plan(adoption: &Adoption, described: &[&GeneratedConfig], role: Role) -> String {
+    let nodes = Vec::from_iter(described.iter().map(|it| &it.node));
     let width = nodes.iter().map(|node| node.name.len()).fold(0, usize::max);
-    let mut text = format!(
-        "{} on this host:\n",
-        if is_addition { "New" } else { "Found" }
-    );
-    for node in nodes {
+    let mut text = match nodes.len() < adoption.configs.len() {
+        true => "New on this host:\n".to_owned(),
+        false => "Found on this host:\n".to_owned(),
+    };
+    for node in &nodes {
         let manager = match &node.manager {
             DetectedManager::Systemd { unit } => format!("systemd ({unit})"),
             DetectedManager::Pm2 { name, .. } => format!("PM2 ({name})"),
@@ -31,56 +52,101 @@ pub fn plan(nodes: &[&DetectedNode], left_out: &[u16], is_addition: bool, export
             node.name, node.port, node.user
         );
     }
-    for port in left_out {
+    for port in &adoption.left_out {
         text += &format!(
             "The database on port {port} is left out. To add it, run `aegis-updates adopt --set-up --port {port}`.\n"
         );
     }
-    if nodes.len() > 1 && left_out.is_empty() {
+    if nodes.len() > 1 && adoption.left_out.is_empty() {
         text += "To include only some of them, run this command with `--port PORT` for each.\n";
     }
-    text += "\nThis command restarts no database, and skips what is already done. It will:\n\
-        - write each node's configuration, and its database login if it needs one, to /etc/aegis-updates\n";
+    text += "This command restarts no database, and skips what is already done. It will:\n\
+        - check the host, and write the configuration and any database login to /etc/aegis-updates\n";
     if nodes.iter().any(|node| node.moves_to.is_some()) {
         text += "- copy the shared binary to /opt/aegis-updates/NODE; a node moves to its copy in its next roll or restart\n";
     }
-    if exports {
+    if adoption.exports_at_shutdown {
         text +=
             "- keep the secrets across a reboot, in a plain-text file that only root can read\n";
     }
-    text += "- start a daemon for each node (aegis-updates@NODE, if there are several), now and at every boot\n";
-    text + match is_addition {
-        true => "- add the new nodes to this host's cluster, and arm them\n",
-        false => "- form a cluster that accepts only uploaded releases, and arm its nodes\n",
+    text += "- start a daemon for each node, now and at every boot\n";
+    text + match role {
+        Role::OnlyHost => "- form a cluster that accepts only uploaded releases, and arm its nodes",
+        Role::FirstHost => {
+            "- form a cluster that accepts only uploaded releases, and arm it when a second host joins"
+        }
+        Role::Joiner => "- join the cluster, and arm the nodes of this host and of the first one",
+        Role::Member => "- add the nodes to this host's cluster, and arm them",
     }
 }
 
 /// Returns the command for the first roll.
-pub fn next_steps(nodes: &[&DetectedNode], cluster_size: usize) -> String {
-    let mut text = String::new();
-    let names = |is_stored: bool| -> Vec<&str> {
-        let selected = nodes.iter().filter(|it| it.data_dir.is_some() == is_stored);
-        selected.map(|node| node.name.as_str()).collect()
-    };
-    let (stored, in_memory) = (names(true), names(false));
-    for name in &in_memory {
-        text += &format!(
-            "warning: {name} has no --data-dir, so any restart erases its data. A roll that includes it names what \
-             would be lost, and needs `--accept-loss`.\n\n"
-        );
-    }
+pub fn first_roll(nodes: &[&DetectedNode], cluster_size: usize) -> String {
+    let stored = nodes.iter().filter(|it| it.data_dir.is_some());
+    let stored = Vec::from_iter(stored.map(|it| it.name.as_str()));
+    let is_mixed = !stored.is_empty() && stored.len() < nodes.len();
     let (purpose, flags) = if cluster_size == 1 {
         (
             "a release, which interrupts the only node",
             " --allow-downtime".to_owned(),
         )
-    } else if in_memory.is_empty() || stored.is_empty() {
-        ("a release", String::new())
-    } else {
+    } else if is_mixed && cluster_size == nodes.len() {
         (
-            "a release to the other nodes",
+            "a release to the nodes that have a --data-dir",
             format!(" --nodes {}", stored.join(",")),
         )
+    } else {
+        ("a release", String::new())
     };
-    format!("{text}To roll {purpose}, run:\n  aegis-updates roll VERSION --file FILE{flags}")
+    format!("To roll {purpose}, run:\n  aegis-updates roll VERSION --file FILE{flags}")
+}
+
+fn names(hosts: &[&OtherHost]) -> String {
+    Vec::from_iter(hosts.iter().map(|it| it.name.as_str())).join(", ")
+}
+
+pub fn remaining_hosts(hosts: &[&OtherHost]) -> String {
+    format!(
+        "Next, run `aegis-updates adopt --set-up --join` on {}.",
+        names(hosts)
+    )
+}
+
+pub fn join_without_terminal(hosts: &[&OtherHost]) -> String {
+    format!(
+        "Next, add {}. For each, run `aegis-updates cluster join-token` here, and pass its output to \
+         `aegis-updates adopt --set-up --join --yes` there, on standard input.",
+        names(hosts)
+    )
+}
+
+pub fn unreachable(peer: &str, why: &str) -> String {
+    format!(
+        "failed to join through {peer}: {why}. Check that the daemon on that host is running, that its port is open \
+         to this host, and that the token is from its current cluster. Then repeat the command"
+    )
+}
+
+pub fn on_loopback(generated: &GeneratedConfig) -> String {
+    let remedy = match generated.is_adopted {
+        true => format!(
+            "Delete {}, and repeat the command to write it again",
+            generated.path.display()
+        ),
+        false => {
+            "Give the database the other hosts' addresses in --peers, or this host a default route"
+                .to_owned()
+        }
+    };
+    format!(
+        "the daemon would listen only on loopback, where no other host reaches it. Nothing was changed. {remedy}"
+    )
+}
+
+pub fn name_taken(node: &NodeName, config: &Path) -> String {
+    format!(
+        "the cluster already has a member {node}. If that is another database, change node.name in {}. If it is an \
+         earlier member of this host, run `aegis-updates cluster remove {node}` on a member. Then repeat the command",
+        config.display()
+    )
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -181,10 +182,16 @@ fn tally<'a>(names: impl Iterator<Item = &'a String>) -> String {
 }
 
 pub fn seeds_from_environment(default_count: u64) -> Vec<u64> {
+    seeds_from_environment_or(0..default_count)
+}
+
+/// Returns the seeds in `ONLY`, or `ROUNDS` seeds that start at `FROM`.
+pub fn seeds_from_environment_or(default: Range<u64>) -> Vec<u64> {
     if let Ok(list) = std::env::var("ONLY") {
         let parse = |seed: &str| seed.parse().expect("ONLY takes seeds, separated by commas");
         return list.split(',').map(parse).collect();
     }
-    let from = env_number("FROM").unwrap_or(0);
-    (from..from + env_number("ROUNDS").unwrap_or(default_count)).collect()
+    let from = env_number("FROM").unwrap_or(default.start);
+    let count = env_number("ROUNDS").unwrap_or(default.end - default.start);
+    (from..from + count).collect()
 }

@@ -7,6 +7,7 @@ mod checker;
 mod round;
 mod script;
 
+use super::harness::batch::{self, Batch};
 use super::harness::lab;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -18,6 +19,21 @@ async fn random_rounds_do_no_harm() {
         script::describe,
     )
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the package and root: cargo xtask suites service-files"]
+async fn shipped_service_files_do_no_harm() {
+    let mut seeds = batch::seeds_from_environment_or(script::SERVICE_SEEDS);
+    seeds.retain(|seed| script::SERVICE_SEEDS.contains(seed));
+    assert!(!seeds.is_empty(), "no selected seed has a service file");
+    let rounds = Batch {
+        suite: "service-files",
+        test: "rounds::hosts::isolated_round",
+        describe: script::describe,
+        timeout: batch::ROUND_TIMEOUT,
+    };
+    batch::run(rounds, seeds).await;
 }
 
 #[test]

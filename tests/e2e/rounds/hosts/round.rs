@@ -83,8 +83,10 @@ fn boot(script: &Script) -> Host {
         fs::write(&path, with_hook(&binary, &hook)).unwrap();
         host.copy(&path, &format!("/releases/{version}"));
     }
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/lab/generated_host.sh");
-    host.copy(&source, FUNCTIONS);
+    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/lab");
+    for name in ["generated_host.sh", "service_files.sh"] {
+        host.copy(&sources.join(name), &format!("/opt/host/{name}"));
+    }
     host.run(&format!(
         "echo OLD={OLD} NEW={NEW} {script} > /opt/host/choices"
     ));

@@ -9,8 +9,12 @@
 //! | Login | None, an existing administrator, or a first one that the roll adds |
 //! | Start | Links or relative paths, a delay of up to 12 seconds, and PM2's `wait_ready` |
 //! | Faults | A release that crashes only at its live start. A daemon that is killed when its node has stopped |
+//!
+//! Seeds 1000 to 1029 make none of these choices. They select each [`Service`] with one node and
+//! with two, and end with a rollback.
 
 use std::fmt;
+use std::ops::Range;
 
 use aegis_updates_testbed::simulation::random::Random;
 
@@ -18,6 +22,56 @@ use crate::rounds::data::pick;
 
 /// Chosen so that the default seeds, 0 to 19, include the rare choices.
 const SEED_OFFSET: u64 = 3792;
+
+/// Two seeds for each of [`SERVICES`].
+pub const SERVICE_SEEDS: Range<u64> = 1000..1000 + 2 * SERVICES.len() as u64;
+
+const SERVICES: [Service; 15] = [
+    Service::Influxdb,
+    Service::Postgresql,
+    Service::Patroni,
+    Service::Elasticsearch,
+    Service::Mysql,
+    Service::Mariadb,
+    Service::Memcached,
+    Service::Nats,
+    Service::Meilisearch,
+    Service::Scylla,
+    Service::Foundationdb,
+    Service::Fxa,
+    Service::V2board,
+    Service::UptimeKuma,
+    Service::Colyseus,
+];
+
+/// A project whose unit or ecosystem file is modelled in `tests/lab/service_files.sh`.
+#[derive(Debug, Clone, Copy)]
+pub enum Service {
+    Influxdb,
+    Postgresql,
+    Patroni,
+    Elasticsearch,
+    Mysql,
+    Mariadb,
+    Memcached,
+    Nats,
+    Meilisearch,
+    Scylla,
+    Foundationdb,
+    Fxa,
+    V2board,
+    UptimeKuma,
+    Colyseus,
+}
+
+impl Service {
+    fn manager(self) -> Manager {
+        match self {
+            Self::Fxa | Self::V2board | Self::UptimeKuma | Self::Colyseus => Manager::Pm2,
+            _ => Manager::Systemd,
+        }
+    }
+}
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub enum Manager {
@@ -91,6 +145,7 @@ pub enum Step {
 #[derive(Default)]
 pub struct Script {
     pub manager: Manager,
+    pub service: Option<Service>,
     pub nodes: u8,
     pub commands: Vec<(Point, Action)>,
     /// PM2's `wait_ready`. Aegis never reports that it is ready, so `pm2` waits for its timeout.
@@ -110,6 +165,17 @@ pub struct Script {
 
 impl Script {
     pub fn new(seed: u64) -> Self {
+        if SERVICE_SEEDS.contains(&seed) {
+            let index = (seed - SERVICE_SEEDS.start) as usize;
+            let service = SERVICES[index / 2];
+            return Self {
+                manager: service.manager(),
+                service: Some(service),
+                nodes: 1 + (seed % 2) as u8,
+                second_plan: Some(Step::Rollback),
+                ..Self::default()
+            };
+        }
         let random = &mut Random::new(seed + SEED_OFFSET);
         let manager = match seed % 4 {
             1 => Manager::Pm2,
@@ -123,6 +189,7 @@ impl Script {
         };
         Self {
             manager,
+            service: None,
             login,
             nodes: pick(random, &[1, 2]),
             commands: choose_commands(random, manager),
@@ -182,6 +249,9 @@ impl fmt::Display for Script {
             "MANAGER={:?} NODES={} FIREWALL={:?} PATHS={:?} LOGIN={:?} START_SECONDS={}",
             self.manager, self.nodes, self.firewall, self.paths, self.login, self.start_seconds
         )?;
+        if let Some(service) = self.service {
+            write!(formatter, " SERVICE={service:?}")?;
+        }
         for (point, action) in &self.commands {
             write!(formatter, " {point:?}={action:?}")?;
         }

@@ -133,6 +133,7 @@ fn require_consent(facts: &Facts, proposal: Proposal) -> Result<Start, Stop> {
     let action = match facts.layout.storage {
         _ if facts.task.is_rollback => Action::Rollback,
         Storage::Memory => Action::RestartInMemory,
+        _ if refused.iter().any(|loss| is_caused_by_release(facts, loss)) => Action::BadRelease,
         Storage::Directory | Storage::Unknown => Action::Restart,
     };
     // A refused login is the likely reason why a model was neither counted nor exported.
@@ -145,6 +146,23 @@ fn require_consent(facts: &Facts, proposal: Proposal) -> Result<Start, Stop> {
         consent: consent(policy, models_of(&refused)),
         losses: refused,
     }))
+}
+
+/// Whether a newer binary fails to read stored records that the current one reads. An older binary
+/// is not at fault for that, and any restart loses what is only in memory.
+fn is_caused_by_release(facts: &Facts, loss: &Loss) -> bool {
+    let task = &facts.task;
+    let is_upgrade =
+        task.target != facts.writer && !task.is_downgrade && task.policy.restore_copy.is_none();
+    let is_unread = match loss.amount {
+        Amount::Records { is_unsaved, .. } => !is_unsaved,
+        Amount::NotServed { .. } | Amount::Files(_) | Amount::Values(_) => true,
+        Amount::Changes { .. } | Amount::ChangesSince(_) | Amount::Unsaved | Amount::Uncounted => {
+            false
+        }
+    };
+    let was_missing = models_of(&facts.situation.missing()).contains(&loss.model);
+    is_upgrade && is_unread && !was_missing && !facts.layout.in_memory.contains(&loss.model)
 }
 
 /// Returns the losses of a database whose files cannot be copied.
@@ -179,6 +197,37 @@ fn without_directory(facts: &Facts) -> Result<Vec<Loss>, Stop> {
 mod tests {
     use super::*;
     use crate::base::digest::Digest;
+
+    #[test]
+    fn only_an_upgrade_that_loses_stored_records_is_a_bad_release() {
+        let [writer, newer] = ["writer", "newer"].map(|name| Digest::of(name.as_bytes()));
+        for (target, is_downgrade, model, is_unsaved, is_bad) in [
+            (newer, false, "documents", false, true),
+            (newer, true, "documents", false, false),
+            (writer, false, "documents", false, false),
+            (newer, false, "documents", true, false),
+            (newer, false, "vault", false, false),
+        ] {
+            let mut facts = crate::data::evidence::facts::tests::stopped_node(target);
+            facts.writer = writer;
+            facts.task.is_rollback = false;
+            facts.task.is_downgrade = is_downgrade;
+            facts.layout.in_memory.insert("vault".to_owned());
+            let amount = Amount::Records {
+                missing: 1,
+                total: 2,
+                items: Vec::new(),
+                is_unsaved,
+            };
+            let proposal = keep_files(vec![Loss::new(model, amount)]);
+            let Err(Stop::Hold(hold)) = require_consent(&facts, proposal) else {
+                panic!("the loss needs consent");
+            };
+            let text = hold.to_string();
+            assert_eq!(text.contains("Do not roll it"), is_bad, "{text}");
+            assert!(text.ends_with(&format!("--accept-loss {model}")), "{text}");
+        }
+    }
 
     #[test]
     fn restore_follows_the_task_and_the_targets_copies() {

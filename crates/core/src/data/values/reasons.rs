@@ -28,7 +28,7 @@ const WRITES_NOT_STORED: &str =
 /// Why a binary may not start, or a node may not serve.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Hold {
-    #[error("{}{}{consent}", login_advice(.login), describe_losses(.action, .losses))]
+    #[error("{}{}", login_advice(.login), describe_refusal(.action, .losses, .consent))]
     WouldLose {
         action: Action,
         losses: Vec<Loss>,
@@ -41,7 +41,7 @@ pub enum Hold {
     #[error("{WRITES_NOT_STORED}: {why}. {consent}")]
     WouldMissWrites { why: Unknown, consent: Consent },
     /// The binary failed in a trial. `detail` is worded to follow "the database".
-    #[error("in the rehearsal, which has no network access to peers, the database {detail}")]
+    #[error("in the rehearsal, the database {detail}")]
     DoesNotStart { detail: String },
     /// In a trial, the binary reported another version than the plan's.
     #[error(
@@ -102,6 +102,9 @@ pub enum Action {
     /// The restart of a database that has no data directory.
     RestartInMemory,
     Rollback,
+    /// An update to a release that does not read stored records. Only the refusal of a rollback is
+    /// stored, so older builds never decode this.
+    BadRelease,
 }
 
 /// What an operator has to add to allow a loss.
@@ -250,21 +253,28 @@ fn login_advice(login: &Option<Unknown>) -> String {
     }
 }
 
-fn describe_losses(action: &Action, losses: &[Loss]) -> String {
+fn describe_refusal(action: &Action, losses: &[Loss], consent: &Consent) -> String {
     let advice = match action {
         _ if losses.iter().any(Loss::is_unsaved) => UNSAVED_ADVICE,
         Action::Restart | Action::RestartInMemory => {
             "Consent covers the whole plan, so use --nodes to give this node its own. "
         }
-        Action::Rollback => "",
+        Action::Rollback | Action::BadRelease => "",
     };
-    let action = match action {
+    let losses = join(losses, "; ");
+    let subject = match action {
         Action::Restart => "the restart",
         Action::RestartInMemory => "the database runs without --data-dir, so the restart",
         Action::Rollback => "the rollback",
+        Action::BadRelease => {
+            let models = join(&consent.models, ",");
+            return format!(
+                "the release is bad: the rehearsal shows that it would lose data ({losses}). Do not roll it, and \
+                 report the loss to its authors. {advice}Only if it is meant to drop that data, add --accept-loss {models}"
+            );
+        }
     };
-    let losses = join(losses, "; ");
-    format!("{action} would lose data ({losses}). {advice}")
+    format!("{subject} would lose data ({losses}). {advice}{consent}")
 }
 
 fn skip_advice(why: &Unknown) -> &'static str {

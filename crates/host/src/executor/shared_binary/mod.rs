@@ -370,7 +370,10 @@ impl Executor {
         let Some(ProcessIdentity { pid, .. }) = process.map(|it| it.identity) else {
             return Ok(None);
         };
-        if !self.needs().await?.starts_shared {
+        // A wrapper that has been running since before the move still sees the shared file.
+        let shared = self.paths.install.shared();
+        let runs_shared_file = shared.is_some_and(|it| proc::executes(pid, it));
+        if !runs_shared_file && !self.needs().await?.starts_shared {
             return Ok(None);
         }
         // A plan installed the copy if the cluster knows its version.

@@ -122,10 +122,16 @@ impl ProcessManager for ExternalManager {
 
     fn shared_access(&self) -> Option<Access> {
         let command = self.cache().status.as_ref()?.1.unit_command.clone();
-        Some(match command {
-            None => Access::Direct,
-            Some((program, _)) if resolve(&program) == program => Access::Covered,
-            Some(_) => Access::CoveredBehindLink,
+        let Some((mut program, _)) = command else {
+            return Some(Access::Direct);
+        };
+        // Only the process shows which path a wrapper starts.
+        if !self.install.is_shared(&program) && !self.install.is_own(&program) {
+            program = super::proc::started_path(self.cached_process()?.pid)?;
+        }
+        Some(match resolve(&program) == program {
+            true => Access::Covered,
+            false => Access::CoveredBehindLink,
         })
     }
 

@@ -15,6 +15,7 @@ use rustix::io::Errno;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
+use super::program::{binary_of, set_binary};
 use super::{App, pm2_daemon, stored};
 use crate::installation::install::Install;
 use crate::process::{ChangeError, proc};
@@ -55,9 +56,7 @@ pub(super) fn modified(home: &Path) -> [Option<SystemTime>; 2] {
 
 /// Returns the programs in the saved entries of application `name`, if they can be read. Blocking.
 fn saved_programs(home: &Path, name: &str) -> Option<Vec<PathBuf>> {
-    let program = |entry: &Value| entry["pm_exec_path"].as_str().map(PathBuf::from);
-    let entries = saved_entries(home, name)?;
-    Some(entries.iter().filter_map(program).collect())
+    Some(saved_entries(home, name)?.iter().map(binary_of).collect())
 }
 
 /// Whether either file is known to list the application as stopped. Blocking.
@@ -160,8 +159,8 @@ pub(crate) async fn set_program(
 }
 
 fn relocate(entry: &mut Value, install: &Install) {
-    if install.is_shared(stored::program_of(entry)) {
-        stored::set_program(entry, install.program());
+    if install.is_shared(&binary_of(entry)) {
+        set_binary(entry, install.program());
     }
 }
 

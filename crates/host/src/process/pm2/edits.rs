@@ -8,6 +8,7 @@ use std::path::Path;
 use aegis_updates_core::settings::{FileEdit, Settings};
 
 use super::ecosystem::Evaluation;
+use super::program::first_word;
 
 /// The keys whose value PM2 stores as an absolute path under another name.
 const PATH_KEYS: [(&str, &str); 4] = [
@@ -126,6 +127,14 @@ impl<'a> Comparison<'a> {
     fn is_pending(&self, key: &str) -> bool {
         let (value, stored) = (self.current.other.get(key), &self.stored.variables);
         let is_applied = match (PATH_KEYS.iter().find(|(it, _)| *it == key), value) {
+            // PM2 passes a whole command to a shell, and a plan may have replaced its first word.
+            (_, Some(command)) if key == "script" && command.contains(' ') => {
+                let rest = |it: &str| Some(it[first_word(it)?.end..].to_owned());
+                let stored = self.stored.arguments.get(1);
+                stored.is_some_and(|it| {
+                    it == command || rest(it).is_some() && rest(it) == rest(command)
+                })
+            }
             (Some((_, name)), Some(value)) => {
                 let directory = Path::new(stored.get("pm_cwd").map_or("", String::as_str));
                 stored

@@ -11,6 +11,7 @@ pub mod ecosystem;
 pub(crate) mod edits;
 mod kill_timeout;
 mod log;
+mod program;
 mod recreate;
 #[cfg(test)]
 mod released_files;
@@ -36,6 +37,7 @@ pub(crate) use self::daemon::is_pm2;
 use self::daemon::pm2_daemon;
 pub use self::dump::{BootRisk, boot_risk};
 use self::ecosystem::EcosystemFile;
+pub(crate) use self::program::started_binary;
 pub use self::recreate::Recreation;
 pub use self::stored::{App, StoredApp};
 use super::external::{ServiceBackend, ServiceState, ServiceStatus, run, run_unchecked};
@@ -79,7 +81,6 @@ struct ProcessEntry {
 #[derive(Debug, Deserialize)]
 struct Pm2Env {
     status: String,
-    pm_exec_path: Option<PathBuf>,
     #[serde(default = "default_true")]
     autorestart: bool,
     /// A boolean or a list of directories.
@@ -224,6 +225,7 @@ impl Pm2 {
         let entry: ProcessEntry = self.find_entry(output)?;
         let listed: stored::Listed = self.find_entry(output)?;
         Ok(ServiceStatus {
+            program: Some(program::binary_of(&listed.pm2_env)).filter(|it| it.is_absolute()),
             kills_early: kill_timeout::is_short(&listed.pm2_env),
             ..entry.into_status(&pm2_shell_command(&self.home))
         })
@@ -252,7 +254,6 @@ impl ProcessEntry {
     fn into_status(self, pm2: &str) -> ServiceStatus {
         let Pm2Env {
             status,
-            pm_exec_path,
             autorestart,
             watch,
             restart_delay,
@@ -285,7 +286,7 @@ impl ProcessEntry {
         ServiceStatus {
             pid,
             state,
-            program: pm_exec_path,
+            program: None,
             unit_command: None,
             request_mark: as_number(&created_at),
             auto_restart: autorestart,

@@ -9,13 +9,14 @@ use std::path::{Path, PathBuf};
 use super::advice::shell_prefix;
 use super::ecosystem::{self, EcosystemFile, Evaluation};
 use super::edits::Comparison;
+use super::program::first_word;
 use super::{App, Pm2, StoredApp, kill_timeout};
 use crate::installation::install::{Install, resolve};
 use crate::process::systemd::shell_quote;
 use crate::storage::files;
 
 /// Fails unless PM2's parser finds the application in the file, and its program exists.
-const FILE_CHECK: &str = r#"node -e "const [,pm2,file,name]=process.argv,all=require(path.join(fs.realpathSync(pm2),\"../../lib/Common\")).parseConfig(fs.readFileSync(file),file),app=[all.apps||all].flat().find(it=>it.name==name);fs.accessSync(path.resolve(app.cwd||\".\",app.script))" "$(command -v pm2)" "$0""#;
+const FILE_CHECK: &str = r#"node -e "const [,pm2,file,name]=process.argv,all=require(path.join(fs.realpathSync(pm2),\"../../lib/Common\")).parseConfig(fs.readFileSync(file),file),app=[all.apps||all].flat().find(it=>it.name==name);/ /.test(app.script)||fs.accessSync(path.resolve(app.cwd||\".\",app.script))" "$(command -v pm2)" "$0""#;
 /// Fails if the file has sections, and the operator has not chosen one.
 const ENV_CHECK: &str =
     r#"{ ! grep -q env_ "$0" || : "${APP_ENV?export your usual --env, or an empty value}"; }"#;
@@ -54,8 +55,19 @@ impl Recreation {
             (_, now) => now,
         };
         let base = directory.map(|it| it.join(declared("cwd").unwrap_or(Path::new(""))));
+        // A wrapper can be a command on the PATH, and so can the first word of a whole command.
+        let command = file
+            .and_then(|it| it.other.get("script"))
+            .filter(|it| it.contains(' '));
+        let program = match command {
+            Some(command) => first_word(command)
+                .map(|it| &command[it])
+                .filter(|it| it.contains('/'))
+                .map(Path::new),
+            None => declared("script").filter(|_| stored.is_direct),
+        };
         let script = base
-            .zip(declared("script"))
+            .zip(program)
             .map(|(base, it)| base.join(it).components().collect());
         let is_inherited = |name: &&String| {
             stored.settings.variables.contains_key(*name)
@@ -79,8 +91,7 @@ impl Recreation {
             app: stored.app.clone(),
             directory: directory.map(Path::to_owned),
             env: env.map(str::to_owned),
-            // A wrapper can be a command on the PATH.
-            script: script.filter(|_| stored.is_direct),
+            script,
             binary: stored_path("pm_exec_path").filter(|_| stored.is_direct),
             file: path,
         }

@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::Value;
 
 use super::kill_timeout;
-use super::stored::program_of;
+use super::program::executable_of;
 use crate::released_files::read;
 
 #[test]
@@ -17,7 +17,7 @@ fn saved_entry_of_a_moved_node_is_recognized() {
             .find(|it| it["name"] == "aegis-axonml")
             .unwrap();
         let private_copy = Path::new("/opt/aegis-updates/axonml/aegis-server");
-        assert_eq!(program_of(entry), private_copy);
+        assert_eq!(executable_of(entry), private_copy);
         assert!(kill_timeout::was_overwritten(entry));
     }
 }

@@ -8,7 +8,7 @@ use std::time::SystemTime;
 
 use serde_json::Value;
 
-use super::stored::{program_of, set};
+use super::program::{binary_of, copy_binary};
 use super::{App, Pm2, dump, kill_timeout};
 use crate::installation::install::Install;
 use crate::process::{ChangeError, ProcessIdentity, ServiceChange};
@@ -26,7 +26,7 @@ pub(crate) struct LoadedEntry(Value);
 
 impl LoadedEntry {
     pub fn starts_shared(&self, install: &Install) -> bool {
-        install.is_shared(program_of(&self.0))
+        install.is_shared(&binary_of(&self.0))
     }
 
     pub fn has_overwritten_timeout(&self) -> bool {
@@ -35,9 +35,8 @@ impl LoadedEntry {
 
     /// Removes from a saved entry what this tool has written, and the running PM2 does not have.
     fn restore(&self, saved: &mut Value, install: &Install) {
-        if self.starts_shared(install) && install.is_own(program_of(saved)) {
-            set(saved, "pm_exec_path", None);
-            saved["pm_exec_path"] = self.0["pm_exec_path"].clone();
+        if self.starts_shared(install) && install.is_own(&binary_of(saved)) {
+            copy_binary(&self.0, saved);
         }
         if kill_timeout::was_overwritten(saved) && !self.has_overwritten_timeout() {
             kill_timeout::set(saved, kill_timeout::of(&self.0).clone());

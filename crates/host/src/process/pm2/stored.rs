@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::ecosystem::EcosystemFile;
+use super::program::{binary_of, executable_of, set_binary};
 use super::{Pm2, kill_timeout, pm2_daemon, rpc};
 use crate::installation::install::Install;
 use crate::process::Error;
@@ -78,7 +79,8 @@ impl Pm2 {
                 home: self.home.clone(),
             },
             settings: settings_of(&entry),
-            is_direct: install.is_own(program_of(&entry)) || install.is_shared(program_of(&entry)),
+            is_direct: install.is_own(executable_of(&entry))
+                || install.is_shared(executable_of(&entry)),
             ecosystem: self.ecosystem.clone(),
         })
     }
@@ -91,17 +93,17 @@ impl Pm2 {
     ) -> Result<bool, Error> {
         let is_done = |entry: &Value| {
             let settings = settings_of(entry);
-            settings.with(edit) == settings && program.is_none_or(|it| it == program_of(entry))
+            settings.with(edit) == settings && program.is_none_or(|it| it == binary_of(entry))
         };
         let (listed, daemon) = self.listed().await?;
         if is_done(&listed.pm2_env) {
             return Ok(false);
         }
         let mut changed = listed.pm2_env.clone();
-        if let Some(program) = program {
-            set_program(&mut changed, program);
-        }
         apply(&mut changed, edit);
+        if let Some(program) = program {
+            set_binary(&mut changed, program);
+        }
         let sent = self.send_restart(&listed, daemon, changed).await;
         match sent {
             _ if is_done(&self.listed().await?.0.pm2_env) => Ok(true),
@@ -159,10 +161,6 @@ impl Pm2 {
     }
 }
 
-pub(super) fn program_of(entry: &Value) -> &Path {
-    Path::new(entry["pm_exec_path"].as_str().unwrap_or_default())
-}
-
 fn settings_of(entry: &Value) -> Settings {
     let text = |value: &Value| match value {
         Value::String(text) => Some(text.clone()),
@@ -185,11 +183,6 @@ fn settings_of(entry: &Value) -> Settings {
             .filter_map(|(name, value)| Some((name.clone(), text(value)?)))
             .collect(),
     }
-}
-
-pub(super) fn set_program(entry: &mut Value, program: &Path) {
-    let path = Value::from(program.to_string_lossy());
-    set(entry, "pm_exec_path", Some(&path));
 }
 
 pub(super) fn apply(entry: &mut Value, edit: &Edit) {

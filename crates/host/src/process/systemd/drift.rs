@@ -6,11 +6,12 @@
 //! reported as `LaunchInputs`, which the caller compares with their earlier values.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use aegis_updates_core::settings::describe_argument_change;
 
 use super::Properties;
+use crate::installation::install::resolve;
 use crate::process::launch_inputs::{LaunchInputs, read_start};
 use crate::process::proc;
 
@@ -22,14 +23,14 @@ pub(crate) struct DirectProcess {
 
 impl DirectProcess {
     /// Returns `None` if the unit starts process `pid` through a wrapper, or it cannot be read.
-    pub(crate) fn read(properties: &Properties, pid: u32) -> Option<Self> {
+    /// A wrapper is any program that is not among the database's `programs`.
+    pub(crate) fn read(properties: &Properties, pid: u32, programs: &[PathBuf]) -> Option<Self> {
         // Both are empty for a moment while the process is executing a new program.
         let arguments = proc::command_line(pid).filter(|words| !words.concat().is_empty())?;
         let environment = proc::environment(pid).filter(|variables| !variables.is_empty())?;
-        let configured_program = command_line(properties)?.split(' ').next()?;
-        // A wrapper that calls `exec` leaves the database as the main process, under another name.
+        // A wrapper that calls `exec` leaves the database as the main process.
         let is_direct = properties.main_pid() == Some(pid)
-            && (arguments.first()? == configured_program || !is_wrapper(configured_program));
+            && programs.contains(&resolve(&properties.program()?));
         is_direct.then_some(Self {
             arguments,
             environment,
@@ -81,7 +82,7 @@ pub(crate) fn launch_inputs(properties: &Properties, pid: u32, is_direct: bool) 
     let wrapper_words = wrappers.filter_map(proc::command_line).flatten();
     let words = command_line.split(' ').map(str::to_owned);
     for word in words.chain(wrapper_words) {
-        if word.starts_with('/') && is_script(&word) {
+        if read_script(Path::new(&word)).is_some() {
             inputs.add_file(Path::new(&word));
         }
     }
@@ -95,13 +96,11 @@ pub(super) fn command_line(properties: &Properties) -> Option<&str> {
     Some(rest.split_once(" ; ignore_errors=")?.0)
 }
 
-pub(super) fn is_wrapper(program: &str) -> bool {
-    let name = program.rsplit('/').next().unwrap_or(program);
-    super::ownership::WRAPPERS.contains(&name) || is_script(program)
-}
-
-fn is_script(path: &str) -> bool {
-    read_start(Path::new(path), 2).is_some_and(|start| start == b"#!")
+/// Returns the start of a file that begins with `#!`. Blocking.
+pub(super) fn read_script(path: &Path) -> Option<String> {
+    const BYTES_MAX: u64 = 64 << 10;
+    read_start(path, 2).filter(|start| path.is_absolute() && start == b"#!")?;
+    Some(String::from_utf8_lossy(&read_start(path, BYTES_MAX)?).into_owned())
 }
 
 /// Returns the names of the unit's variables that are missing or different in the process. The

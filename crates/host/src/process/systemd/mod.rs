@@ -4,12 +4,13 @@
 //! `ownership` decides which processes belong to a unit, and `drift` detects changes to the unit.
 //! `setup` recognizes a start that failed before the database was executed.
 
+pub mod credentials;
 mod dependents;
 mod drift;
 pub(super) mod drop_in;
 mod next_start;
 mod ownership;
-pub(super) mod program;
+pub mod program;
 mod setup;
 pub(super) mod stop_guard;
 
@@ -23,7 +24,8 @@ use tokio::process::Command;
 use self::drift::DirectProcess;
 pub use self::drift::words;
 use self::drop_in::DropIn;
-pub use self::ownership::{started_process, unit_of};
+pub(crate) use self::next_start::Sight;
+pub use self::ownership::{find_rival, started_process, unit_of};
 use self::stop_guard::StopGuard;
 use super::detect::DetectedManager;
 use super::external::{ServiceBackend, ServiceState, ServiceStatus, run};
@@ -160,7 +162,7 @@ impl UnitProcesses {
             database.or_else(|| in_unit().find(|pid| proc::is_executing(*pid, programs)));
         // `ExecStartPre=` may run the same binary, for example to check its configuration.
         let database = database.filter(|_| properties.get("SubState") != "start-pre");
-        let direct = database.and_then(|pid| DirectProcess::read(properties, pid));
+        let direct = database.and_then(|pid| DirectProcess::read(properties, pid, programs));
         let inputs = database.map(|pid| drift::launch_inputs(properties, pid, direct.is_some()));
         Self {
             any: main.or(database).or_else(|| in_unit().next()).is_some(),
@@ -189,7 +191,7 @@ fn service_status(unit: &str, properties: &Properties, processes: UnitProcesses)
         && properties.get("SubState") != "exited";
     let is_wrapped = processes.database.is_some() && processes.database != properties.main_pid();
     let stop_blocker = stop_blocker(unit, properties, is_wrapped);
-    let missing_guard = StopGuard::missing(unit, properties, gets_signal(properties, is_wrapped))
+    let missing_guard = StopGuard::missing(unit, properties)
         .filter(|_| stop_blocker.is_some() && processes.is_root);
     // Without automatic restarts, every update stops the database through systemd.
     let unsafe_restart = stop_blocker
@@ -230,25 +232,39 @@ fn gets_signal(properties: &Properties, is_wrapped: bool) -> bool {
     }
 }
 
-/// Explains why `systemctl stop` would not let the database exit cleanly, with the commands that
-/// correct the unit. `is_wrapped` is set if the database is not the unit's main process.
+/// Returns the settings without which `systemctl stop` would not let the database exit cleanly.
+/// `is_wrapped` is set if the database is not the unit's main process.
+fn missing_stop_settings(properties: &Properties, is_wrapped: bool) -> Vec<String> {
+    let mut settings = Vec::new();
+    if !gets_signal(properties, is_wrapped) {
+        settings.push("KillMode=control-group".to_owned());
+    }
+    let timeout = parse_time_span(properties.get("TimeoutStopUSec"));
+    if timeout.is_some_and(|it| it < MIN_STOP_TIMEOUT) {
+        settings.push(format!("TimeoutStopSec={}", MIN_STOP_TIMEOUT.as_secs()));
+    }
+    settings
+}
+
+/// Explains what the unit lacks for a clean stop, with the command that corrects it.
 fn stop_blocker(unit: &str, properties: &Properties, is_wrapped: bool) -> Option<String> {
-    let timeout = properties.get("TimeoutStopUSec");
-    let kills_early = parse_time_span(timeout).is_some_and(|after| after < MIN_STOP_TIMEOUT);
-    let kill_mode = properties.get("KillMode");
-    let (why, settings) = if !gets_signal(properties, is_wrapped) {
-        let why =
-            format!("with KillMode={kill_mode}, systemd would not send SIGTERM to the database");
-        (why, "KillMode=control-group\nTimeoutStopSec=300")
-    } else if kills_early {
-        let why = format!(
-            "systemd would kill the database {timeout} into a shutdown, possibly while it is saving data"
-        );
-        (why, "TimeoutStopSec=300")
-    } else {
+    let settings = missing_stop_settings(properties, is_wrapped);
+    if settings.is_empty() {
         return None;
+    }
+    let (timeout, kill_mode) = (
+        properties.get("TimeoutStopUSec"),
+        properties.get("KillMode"),
+    );
+    let why = match gets_signal(properties, is_wrapped) {
+        false => {
+            format!("with KillMode={kill_mode}, systemd would not send SIGTERM to the database")
+        }
+        true => format!(
+            "systemd would kill the database {timeout} into a shutdown, possibly while it is saving data"
+        ),
     };
-    let command = drop_in_command(unit, "stop", settings);
+    let command = drop_in_command(unit, "stop", &settings.join("\n"));
     Some(format!("{why}; run `{command}`"))
 }
 
@@ -337,9 +353,15 @@ impl ServiceBackend for Systemd {
                 properties.hide_relocation(&install);
                 let processes =
                     UnitProcesses::read(&unit, &properties, &install.executable_paths());
+                let program = properties.started_binary(&install, processes.database);
+                let status = service_status(&unit, &properties, processes);
+                // A wrapper may start the database again itself, and so without the unit's new mount.
+                let is_wrapped = status.pid.is_some() && status.pid != properties.main_pid();
+                let needs_unit_restart = is_wrapped && install.shared().is_some();
                 ServiceStatus {
-                    program: properties.mounted_program(&install),
-                    ..service_status(&unit, &properties, processes)
+                    program,
+                    auto_restart: status.auto_restart && !needs_unit_restart,
+                    ..status
                 }
             });
             Ok(status.await)
@@ -353,7 +375,7 @@ impl ServiceBackend for Systemd {
     ) -> BoxFuture<'a, Result<Declared, Error>> {
         Box::pin(async move {
             Ok(Declared::Unit(Box::new(
-                self.next_start(install, running).await?,
+                self.next_start(install, running, Sight::Sandboxed).await?,
             )))
         })
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::drift::{command_line, is_wrapper, words};
+use super::drift::{command_line, words};
 use super::{Properties, Systemd, systemctl};
 use crate::installation::install::Install;
 use crate::process::external::run;
@@ -41,11 +41,21 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 type Variables = BTreeMap<String, String>;
 
+/// Which files the caller can see.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sight {
+    /// The daemon, whose sandbox hides some directories.
+    Sandboxed,
+    /// The root helper.
+    Full,
+}
+
 impl Systemd {
     pub(crate) async fn next_start(
         &self,
         install: &Install,
         running: &Launch,
+        sight: Sight,
     ) -> Result<UnitStart, Error> {
         let (name, mut cat, mut globals) =
             (format!("systemd ({})", self.unit), systemctl(), systemctl());
@@ -63,7 +73,13 @@ impl Systemd {
             if !starts_directly(&properties, &install) {
                 return Err(Hidden::Wrapper);
             }
-            launch(&properties, &globals, &source.unwrap_or_default(), running)
+            launch(
+                &properties,
+                &globals,
+                &source.unwrap_or_default(),
+                running,
+                sight,
+            )
         });
         Ok(UnitStart {
             unit: self.unit.clone(),
@@ -85,9 +101,7 @@ fn starts_directly(properties: &Properties, install: &Install) -> bool {
     let has_title = line
         .first()
         .is_some_and(|it| it.contains(' ') && Path::new(it) != program);
-    (install.is_own(&program) || install.is_shared(&program))
-        && !is_wrapper(&program.to_string_lossy())
-        && !has_title
+    (install.is_own(&program) || install.is_shared(&program)) && !has_title
 }
 
 /// `globals` are the variables of every unit, and `source` is the text of this one. Blocking.
@@ -96,8 +110,9 @@ fn launch(
     globals: &Properties,
     source: &str,
     running: Launch,
+    sight: Sight,
 ) -> Result<Launch, Hidden> {
-    let environment = environment(properties, globals, &running)?;
+    let environment = environment(properties, globals, &running, sight)?;
     let commands = source.replace("\\\n", " ");
     let commands = commands
         .lines()
@@ -132,6 +147,7 @@ fn environment(
     properties: &Properties,
     globals: &Properties,
     running: &Launch,
+    sight: Sight,
 ) -> Result<Variables, Hidden> {
     let passed = words(properties.get("PassEnvironment"));
     let mut variables = running.environment.clone();
@@ -153,8 +169,15 @@ fn environment(
         .lines()
         .filter_map(|it| it.rsplit_once(" ("))
     {
-        match read_file(path) {
-            Err(Hidden::MissingFile(_)) if flags.contains("ignore_errors=yes") => {}
+        let is_optional = flags.contains("ignore_errors=yes");
+        match read_file(path, is_optional && sight == Sight::Full) {
+            // A start command may write such a file, and another may delete it again.
+            Err(Hidden::MissingFile(_)) if is_optional && may_be_hidden(Path::new(path)) => {
+                for (name, value) in running.environment.clone() {
+                    variables.entry(name).or_insert(value);
+                }
+            }
+            Err(Hidden::MissingFile(_)) if is_optional => {}
             read => variables.extend(read?),
         }
     }
@@ -164,10 +187,14 @@ fn environment(
     Ok(variables)
 }
 
-fn read_file(name: &str) -> Result<Vec<(String, String)>, Hidden> {
+fn may_be_hidden(path: &Path) -> bool {
+    HIDDEN_DIRECTORIES.iter().any(|it| path.starts_with(it))
+}
+
+/// `trusts_absence` is set if a file that seems to be missing counts as missing in any directory.
+fn read_file(name: &str, trusts_absence: bool) -> Result<Vec<(String, String)>, Hidden> {
     let path = Path::new(name);
-    let is_visible = !name.contains(['*', '?', '['])
-        && !HIDDEN_DIRECTORIES.iter().any(|it| path.starts_with(it));
+    let is_visible = !name.contains(['*', '?', '[']) && (trusts_absence || !may_be_hidden(path));
     if is_visible && path.try_exists().is_ok_and(|exists| !exists) {
         return Err(Hidden::MissingFile(path.into()));
     }
@@ -238,6 +265,7 @@ mod tests {
             &Properties::parse("GLOBAL=0"),
             source,
             running,
+            Sight::Full,
         )
     }
 
@@ -250,6 +278,12 @@ mod tests {
             launch.arguments,
             ["old name", "new name", "-a", "b c", "-x=-a 'b c'$"]
         );
+    }
+
+    #[test]
+    fn missing_optional_runtime_file_changes_nothing() {
+        let launch = next("EnvironmentFiles=/run/missing (ignore_errors=yes)", "").unwrap();
+        assert!(launch.environment.contains_key("REMOVED"));
     }
 
     #[test]

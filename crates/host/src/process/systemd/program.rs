@@ -24,7 +24,7 @@ const EXIT_EXEC: i32 = 203;
 const EXIT_NAMESPACE: i32 = 226;
 
 /// Returns the program that `unit` starts. Blocking.
-pub(crate) fn query(unit: &str) -> Option<PathBuf> {
+pub fn query(unit: &str) -> Option<PathBuf> {
     let mut command = systemctl();
     command.args(["show", "--property", "ExecStart", "--", unit]);
     let output = command.as_std_mut().output().ok()?;
@@ -54,6 +54,22 @@ impl Properties {
                 && !is_privileged(self.get("ExecStartEx"))
         });
         Some(if is_mounted { own.into() } else { program })
+    }
+
+    /// Returns the binary that the unit starts. For a node with a private copy, a wrapper is taken to
+    /// start the shared file, unless the `database` process shows otherwise. Blocking.
+    pub(super) fn started_binary(
+        &self,
+        install: &Install,
+        database: Option<u32>,
+    ) -> Option<PathBuf> {
+        let program = self.mounted_program(install)?;
+        let is_wrapper = !install.is_own(&program) && !install.is_shared(&program);
+        let Some(shared) = install.shared().filter(|_| is_wrapper) else {
+            return Some(program);
+        };
+        let running = database.and_then(proc::executable_path);
+        Some(running.unwrap_or_else(|| shared.into()))
     }
 
     /// Whether the unit's sandbox makes the directory of `shared` read-only. Blocking.

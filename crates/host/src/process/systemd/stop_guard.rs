@@ -6,14 +6,14 @@
 use serde::{Deserialize, Serialize};
 
 use super::drop_in::{DropIn, plain_path};
-use super::{MIN_STOP_TIMEOUT, Properties, Systemd};
+use super::{Properties, Systemd, missing_stop_settings};
 use crate::installation::install::Install;
-use crate::process::ChangeError;
+use crate::process::{ChangeError, proc};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum StopGuard {
-    /// Gives the database the time to save its data when systemd stops it.
+    /// Makes systemd signal the database at a stop, and give it the time to save its data.
     LongerTimeout,
     /// For a database that the daemon must signal itself. systemd skips a start during the lock.
     StartCondition,
@@ -21,18 +21,15 @@ pub enum StopGuard {
 
 impl StopGuard {
     /// Returns the guard for a unit that systemd cannot stop safely, unless it has one.
-    pub(super) fn missing(unit: &str, properties: &Properties, gets_signal: bool) -> Option<Self> {
+    pub(super) fn missing(unit: &str, properties: &Properties) -> Option<Self> {
         let has = |name, value| properties.get(name) == value;
         // Once such a unit is inactive, it cannot be started, or has lost its files.
         let must_stay_active = has("Transient", "yes")
             || has("RefuseManualStart", "yes")
             || has("RefuseManualStop", "yes")
             || has("RuntimeDirectoryPreserve", "restart");
-        match gets_signal {
-            _ if must_stay_active || DropIn::Stop.is_loaded(unit, properties) => None,
-            true => Some(Self::LongerTimeout),
-            false => Some(Self::StartCondition),
-        }
+        let is_possible = !must_stay_active && !DropIn::Stop.is_loaded(unit, properties);
+        is_possible.then_some(Self::LongerTimeout)
     }
 }
 
@@ -44,7 +41,15 @@ impl Systemd {
     ) -> Result<(), ChangeError> {
         let settings = match (guard, plain_path(install.program())) {
             (StopGuard::LongerTimeout, _) => {
-                format!("[Service]\nTimeoutStopSec={}", MIN_STOP_TIMEOUT.as_secs())
+                let properties = self.properties().await?;
+                let programs = install.executable_paths();
+                let is_wrapped = !properties
+                    .main_pid()
+                    .is_some_and(|it| proc::is_executing(it, &programs));
+                format!(
+                    "[Service]\n{}",
+                    missing_stop_settings(&properties, is_wrapped).join("\n")
+                )
             }
             (_, Some(path)) => format!("[Unit]\nConditionFileIsExecutable={path}"),
             (_, None) => return Ok(()),

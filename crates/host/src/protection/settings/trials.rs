@@ -94,7 +94,9 @@ impl Session<'_> {
     pub(in crate::protection) fn explain(&self, task: &DataTask, hold: Hold) -> Failure {
         let is_from_trial = match &hold {
             Hold::DoesNotStart { .. } | Hold::Failed(Unknown::Blind { .. }) => true,
-            Hold::WouldLose { action, .. } => *action == Action::Restart,
+            Hold::WouldLose { action, .. } => {
+                matches!(action, Action::Restart | Action::BadRelease)
+            }
             _ => false,
         };
         let mut failure = Failure::from(hold);

@@ -1,4 +1,5 @@
-//! Stores a database login for the daemon. All functions block.
+//! Configures what the daemon needs to keep the secrets: a database login, and the export at a
+//! shutdown. All functions block.
 
 use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
@@ -8,7 +9,7 @@ use std::path::{Path, PathBuf};
 use aegis_updates_host::adapter::aegis::Credentials;
 use aegis_updates_host::storage::files::{self, io_context};
 use aegis_updates_host::storage::guarded;
-use toml_edit::DocumentMut;
+use toml_edit::{DocumentMut, Value};
 
 /// Returns the default credentials file of a configuration: `database.credentials` beside
 /// `config.toml`, and `NAME.credentials` beside `NAME.toml`.
@@ -33,16 +34,25 @@ pub fn write(
     replace(path, &credentials.to_text(), &owner, 0o600)
 }
 
-/// Sets `database.credentials_file`, and keeps the rest of the configuration as it is written.
+/// Sets `database.credentials_file`.
 pub fn configure(config_path: &Path, path: &Path) -> Result<(), files::Error> {
+    let invalid = || io_context("edit", config_path)(io::ErrorKind::InvalidData.into());
+    let path = path.to_str().ok_or_else(invalid)?;
+    set_database_key(config_path, "credentials_file", path.into())
+}
+
+/// Sets `database.export_at_shutdown`.
+pub fn enable_export(config_path: &Path) -> Result<(), files::Error> {
+    set_database_key(config_path, "export_at_shutdown", true.into())
+}
+
+/// Keeps the rest of the configuration as it is written.
+fn set_database_key(config_path: &Path, key: &str, value: Value) -> Result<(), files::Error> {
     let edit = || {
         // The parser's error quotes the file, which can contain secrets.
-        let invalid = || io::Error::from(io::ErrorKind::InvalidData);
-        let mut document: DocumentMut = files::read_text(config_path)?
-            .parse()
-            .map_err(|_| invalid())?;
-        document["database"]["credentials_file"] =
-            toml_edit::value(path.to_str().ok_or_else(invalid)?);
+        let invalid = |_| io::Error::from(io::ErrorKind::InvalidData);
+        let mut document: DocumentMut = files::read_text(config_path)?.parse().map_err(invalid)?;
+        document["database"][key] = toml_edit::value(value);
         Ok((document.to_string(), config_path.metadata()?))
     };
     let (text, metadata) = edit().map_err(io_context("edit", config_path))?;

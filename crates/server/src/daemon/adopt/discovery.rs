@@ -3,7 +3,6 @@
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, TcpStream};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -72,6 +71,9 @@ pub(crate) fn find_databases(port: Option<u16>) -> anyhow::Result<Vec<RunningDat
         .into_iter()
         .filter_map(|pid| RunningDatabase::read(pid, port))
         .collect();
+    // A process that is about to fail because its port is taken is not a node.
+    let ports = Vec::from_iter(databases.iter().filter(|it| it.listens()).map(|it| it.port));
+    databases.retain(|it| it.listens() || !ports.contains(&it.port));
     databases.sort_by_key(|database| database.port);
     match port {
         _ if !databases.is_empty() => Ok(databases),
@@ -116,13 +118,6 @@ fn started_as(pid: u32) -> Option<PathBuf> {
     (path.canonicalize().ok()? == proc::executable_path(pid)?).then_some(path)
 }
 
-/// Returns whether the process is executing the file at `path`. Its own path for that file differs
-/// under a bind mount.
-pub(super) fn executes(pid: u32, path: &Path) -> bool {
-    let inode = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
-    inode(path).is_some_and(|it| Some(it) == inode(format!("/proc/{pid}/exe").as_ref()))
-}
-
 impl RunningDatabase {
     /// Returns `None` if the process has exited or this user may not inspect it.
     pub fn read(pid: u32, port: Option<u16>) -> Option<Self> {
@@ -153,6 +148,10 @@ impl RunningDatabase {
             manager: detect_manager(pid),
             profile: None,
         })
+    }
+
+    fn listens(&self) -> bool {
+        proc::listens_on(self.pid, self.port)
     }
 
     /// Recognizes Aegis by its name or flags, or else by its health response.

@@ -4,15 +4,17 @@
 //! It does not start or stop anything. `discovery` inspects the processes, `profile` recognizes
 //! etcd and Valkey, `naming` names the nodes, `shared_binary` handles nodes that run the same file,
 //! and `credentials` stores the database login. `selection` and `claims` decide which processes to
-//! trust, and `ports` assigns the daemons' ports.
+//! trust, `other_hosts` finds the remote peers, and `ports` assigns the daemons' ports.
 
 mod claims;
 pub mod credentials;
 mod discovery;
 mod ecosystem;
+mod manual_steps;
 mod naming;
 mod node;
 mod one_way_peers;
+mod other_hosts;
 mod ports;
 mod profile;
 mod selection;
@@ -27,17 +29,19 @@ use aegis_updates_host::adapter::aegis::command_line::CommandLine;
 use aegis_updates_host::installation::install::Install;
 use aegis_updates_host::process::detect::DetectedManager;
 use aegis_updates_host::process::launch::Launch;
-use aegis_updates_host::process::proc;
+use aegis_updates_host::process::{proc, systemd};
 use aegis_updates_host::storage::files;
 use aegis_updates_host::storage::files::io_context;
 use anyhow::{anyhow, bail};
 use toml::{Table, Value};
 
-use self::discovery::{RunningDatabase, VersionLink, executes, find_databases};
+use self::discovery::{RunningDatabase, VersionLink, find_databases};
 pub use self::naming::{installed_configs, installed_paths};
 pub use self::node::DetectedNode;
+pub use self::other_hosts::OtherHost;
 use self::ports::{LISTENERS, Ports};
 pub use self::shared_binary::write_binary_paths;
+use super::database_setup::check_no_rival_unit;
 use super::systemd_unit::instance_name;
 use crate::config::check::host_is_local;
 use crate::config::{Config, load};
@@ -49,6 +53,8 @@ pub struct AdoptOptions {
     pub config: PathBuf,
     /// Whether the caller goes on to form a cluster, which allows a shared binary.
     pub set_up: bool,
+    /// Whether that cluster is on another host.
+    pub join: bool,
 }
 
 /// The generated configuration, before it is written.
@@ -76,9 +82,11 @@ pub struct Adoption {
     pub configs: Vec<GeneratedConfig>,
     /// The ports of the databases that `--set-up` does not include.
     pub left_out: Vec<u16>,
-    /// The warnings about one-way peers. Empty without `--set-up`, where a peer can be remote.
+    /// The warnings about one-way peers on this host. Empty without `--set-up`.
     pub warnings: Vec<String>,
-    /// The new configurations turn `database.export_at_shutdown` on.
+    /// The hosts of the databases' remote peers. Empty without `--set-up`.
+    pub other_hosts: Vec<OtherHost>,
+    /// The set-up turns `database.export_at_shutdown` on wherever that key is not set.
     pub exports_at_shutdown: bool,
 }
 
@@ -99,16 +107,19 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<Adoption> {
         false => (find_databases(options.port)?, Vec::new()),
     };
     databases.iter().try_for_each(check_supported)?;
+    let mut other_hosts = Vec::new();
     if options.set_up {
-        databases.iter().try_for_each(node::check_single_host)?;
         for database in &databases {
-            node::check_joined_peers(database, &databases)?;
+            check_can_set_up(database, options.join)?;
         }
+        other_hosts = other_hosts::find(&databases)?;
         shared_binary::check_not_private(&databases, &installed)?;
     }
     // A cluster of one host stays on loopback, unless a database or a member is bound to its address.
     let is_bound = |it: &RunningDatabase| it.is_exposed && it.host.is_some();
     let is_exposed = !options.set_up
+        || options.join
+        || !other_hosts.is_empty()
         || databases.iter().any(is_bound)
         || installed
             .iter()
@@ -126,16 +137,16 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<Adoption> {
             replicas.push(one_way_peers::Replica {
                 name,
                 port: database.port,
-                peers: CommandLine::of(&database.launch).peers,
+                peers: local_peers(database),
             });
         }
     }
     let warnings = one_way_peers::warnings(&replicas);
-    // A host that is already set up keeps its operator's choice.
-    let exports_at_shutdown = options.set_up
-        && installed
-            .iter()
-            .all(|(_, it)| it.database.exports_at_shutdown());
+    // If the operator has turned the export off for one node, it stays off for the others.
+    let is_allowed = |it: &Config| {
+        ![it.database.export_at_shutdown, it.database.carry_secrets].contains(&Some(false))
+    };
+    let exports_at_shutdown = options.set_up && installed.iter().all(|(_, it)| is_allowed(it));
     let configs = databases.iter().zip(names).map(|(database, (name, path))| {
         let existing = load::load(&path, []).ok().filter(|config| {
             describes(config, database)
@@ -143,7 +154,7 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<Adoption> {
         });
         let moves_to = match existing.as_ref().map(|config| &config.database) {
             Some(existing) if existing.shared_path.is_some() => Some(existing.install_path.clone())
-                .filter(|path| !database.runs(path) && !executes(database.pid, path)),
+                .filter(|path| !database.runs(path) && !proc::executes(database.pid, path)),
             _ => shared_binary::own_path(
                 database,
                 &name,
@@ -160,7 +171,7 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<Adoption> {
             binary: database.binary.clone(),
             manager: database.manager.clone(),
             data_dir: database.data_dir(),
-            is_single_host: node::check_single_host(database).is_ok(),
+            is_aegis: database.profile.is_none(),
             moves_to,
         };
         let port_offset = match instance_name(&path).filter(|_| existing.is_none()) {
@@ -187,8 +198,35 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<Adoption> {
         configs,
         left_out,
         warnings,
+        other_hosts,
         exports_at_shutdown,
     })
+}
+
+fn local_peers(database: &RunningDatabase) -> Vec<String> {
+    let remote = other_hosts::remote_peers(&database.launch.arguments);
+    let mut peers = CommandLine::of(&database.launch).peers;
+    peers.retain(|it| !remote.contains(it));
+    peers
+}
+
+/// Fails unless `--set-up` can tell which hosts the database's cluster has, and they can reach it.
+fn check_can_set_up(database: &RunningDatabase, joins: bool) -> anyhow::Result<()> {
+    let port = database.port;
+    if database.profile.is_some() {
+        bail!(
+            "`--set-up` supports only Aegis, because it cannot find the peers of the database on port {port}. \
+             Nothing was changed. Run `aegis-updates adopt` on each host, which prints the next steps"
+        );
+    }
+    let has_remote_peers = !other_hosts::remote_peers(&database.launch.arguments).is_empty();
+    if (joins || has_remote_peers) && !database.is_exposed {
+        bail!(
+            "the database on port {port} listens only on loopback, so the daemons of other hosts could not check it. \
+             Nothing was changed. Start it with a --host that they can reach"
+        );
+    }
+    Ok(())
 }
 
 /// Returns whether the configuration has the database's port and binary.
@@ -215,6 +253,26 @@ fn check_supported(database: &RunningDatabase) -> anyhow::Result<()> {
         bail!(
             "Valkey on port {port} runs in {mode} mode, which aegis-updates does not support. Nothing was changed"
         );
+    }
+    if let DetectedManager::Other { program } = &database.manager {
+        bail!(
+            "the database on port {port} is managed by `{program}`, which `adopt` does not support. Nothing was \
+             changed. Run it in a system unit or under PM2, or write the configuration manually with \
+             database.manager = \"command\"; `aegis-updates config example` prints a template"
+        );
+    }
+    if let DetectedManager::Systemd { unit } = &database.manager
+        && let Some(other) = (find_databases(None).unwrap_or_default().into_iter())
+            .find(|it| it.manager == database.manager && it.port != port && it.pid != database.pid)
+    {
+        bail!(
+            "{unit} runs the databases on ports {port} and {}, so they cannot be restarted one at a time. Nothing was \
+             changed. Give each its own unit",
+            other.port
+        );
+    }
+    if let Some(problem) = check_no_rival_unit(database.pid, port) {
+        bail!("{problem}. Nothing was changed");
     }
     let has_unit = matches!(database.manager, DetectedManager::Systemd { .. });
     match &database.profile {
@@ -320,7 +378,13 @@ fn generate(
         set_string(&mut database_table, "node_id", node_id);
     }
     if let Some(certificate) = tls_certificate {
-        set_string(&mut database_table, "ca_file", certificate.display());
+        // Only the unit can see a certificate from `LoadCredential=`.
+        let source = systemd::credentials::sources(database.pid).remove(&certificate);
+        set_string(
+            &mut database_table,
+            "ca_file",
+            source.unwrap_or(certificate).display(),
+        );
     }
     if exports_at_shutdown {
         database_table.insert("export_at_shutdown".to_owned(), Value::Boolean(true));
@@ -456,14 +520,7 @@ fn configure_manager(
                 return Ok(Some((file.adopted, evaluation)));
             }
         }
-        DetectedManager::Other { program } => {
-            bail!(
-                "the database (PID {}) is managed by `{program}`, which `adopt` does not support. Write \
-                 the configuration manually with database.manager = \"command\"; \
-                 `aegis-updates config example` prints a template",
-                database.pid
-            );
-        }
+        DetectedManager::Other { program } => bail!("`adopt` does not support `{program}`"),
         DetectedManager::Builtin
         | DetectedManager::Unmanaged
         | DetectedManager::InsideUnit { .. } => {
@@ -498,6 +555,14 @@ fn configure_manager(
 }
 
 impl GeneratedConfig {
+    /// Returns the configuration that the node has, or will have once it is written. Blocking.
+    pub fn load(&self) -> Result<Config, load::Error> {
+        match self.is_adopted {
+            true => load::load(&self.path, []),
+            false => load::parse(&self.config, &self.path.to_string_lossy(), []),
+        }
+    }
+
     /// Writes the files, readable only by their owner because the arguments can also contain
     /// secrets. Blocking.
     pub fn write(&self) -> Result<(), files::Error> {

@@ -6,17 +6,15 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host::process::detect::DetectedManager;
-use aegis_updates_host::process::systemd::{drop_in_command, shell_quote};
-use aegis_updates_host::process::{pm2_shell_command, proc, relocation};
+use aegis_updates_host::process::{proc, relocation};
 use aegis_updates_host::storage::files::{self, io_context};
 use aegis_updates_host::storage::guarded;
 use anyhow::bail;
 use toml_edit::{DocumentMut, value};
 
-use super::discovery::{RunningDatabase, executes};
+use super::discovery::RunningDatabase;
 use super::naming::Installed;
-use super::{claims, describes, node};
+use super::{claims, describes, manual_steps};
 use crate::config::Config;
 
 /// Holds a directory for each node. The shared binary's own directory is unsuitable, because it is
@@ -45,13 +43,13 @@ pub fn own_path(
         .join(name)
         .join(database.binary.file_name().unwrap_or_default());
     // A unit's bind mount can outlast the configuration.
-    let is_bound = executes(database.pid, &own) && !database.runs(&own);
+    let is_bound = proc::executes(database.pid, &own) && !database.runs(&own);
     if others.is_empty() && !is_bound && !shared_paths.any(|path| database.runs(path)) {
         return Ok(None);
     }
     let mut nodes: Vec<&RunningDatabase> = others.iter().chain([database]).collect();
     nodes.sort_by_key(|node| node.port);
-    let is_eligible = node::check_single_host(database).is_ok()
+    let is_eligible = database.profile.is_none()
         && existing
             .is_none_or(|it| it.database.release_link.is_none() && database.is_started_as(it));
     let advice = match is_eligible.then(|| relocation::check_movable(database.pid)) {
@@ -61,17 +59,11 @@ pub fn own_path(
         Some(Err(why)) => format!("`--set-up` cannot separate them: {why:#}.\n\n"),
         None => String::new(),
     };
-    let warning = match database.profile {
-        Some(_) => "",
-        None => {
-            "\nwarning: these restarts are not protected. Up to Aegis 0.3.0, each erases all secrets in the node's \
-                 vault, so export them first. A node also misses the SQL writes that its peers accept while it is down."
-        }
-    };
-    let steps: Vec<String> = nodes.iter().map(|node| instructions(node)).collect();
+    let warning = manual_steps::warning(database);
+    let steps: Vec<String> = nodes.iter().map(|it| manual_steps::of(it)).collect();
     bail!(
         "several databases share {}, so they cannot be updated one at a time. Nothing was changed.\n\n\
-         {advice}To separate them manually, follow these steps as root, and then run `aegis-updates adopt` again. Each \
+         {advice}To separate them manually, follow these steps as root, and then repeat this command. Each \
          step restarts one database, so wait until it is healthy before the next.{warning}\n\n{}",
         database.binary.display(),
         steps.join("\n\n")
@@ -132,107 +124,4 @@ pub fn write_binary_paths(path: &Path, config: &Config) -> Result<(), files::Err
     };
     let (file, text, mode) = edit().map_err(io_context("edit", path))?;
     files::write_durably(file.path(), text.as_bytes(), mode & 0o777)
-}
-
-/// Returns a comment and the commands that move one database to its own copy of the binary.
-fn instructions(database: &RunningDatabase) -> String {
-    let port = database.port;
-    let file_name = database.binary.file_name().unwrap_or_default();
-    let directory = files::parent(&database.binary).join(format!("node-{port}"));
-    let quote = |path: PathBuf| shell_quote(&path.to_string_lossy());
-    let (original, copy) = (
-        quote(database.binary.clone()),
-        quote(directory.join(file_name)),
-    );
-    let mut lines = vec![format!("# The database on port {port}")];
-    if database.profile.is_none() && database.data_dir().is_none() {
-        lines.push("# WARNING: it has no --data-dir, so a restart loses all its data. Export the data first, and add that flag".to_owned());
-    }
-    if database.profile.is_some() {
-        lines.push("# WARNING: if it is its cluster's primary or leader, move that role to another member before the restart".to_owned());
-    }
-    lines.push(format!(
-        "install -d {} && cp -p {original} {copy}",
-        quote(directory)
-    ));
-    // The database's user chooses its arguments, and a line break would add a setting to the unit.
-    let is_printable = !database
-        .launch
-        .arguments
-        .concat()
-        .contains(char::is_control);
-    let hides_launch = database.profile.as_ref().is_some_and(|it| it.hides_launch);
-    match &database.manager {
-        // The process title has overwritten the arguments, so only the unit still has them.
-        DetectedManager::Systemd { unit } if hides_launch => lines.push(format!(
-            "# Run `systemctl edit --full {unit}`, change the program in ExecStart= to {copy}, and restart the unit"
-        )),
-        DetectedManager::Systemd { unit } if is_printable => {
-            // systemd would expand `%` and `$`.
-            let escape = |word: &String| shell_quote(word).replace('%', "%%").replace('$', "$$");
-            let arguments: Vec<String> = database.launch.arguments.iter().map(escape).collect();
-            let settings = format!("ExecStart=\nExecStart={copy} {}", arguments.join(" "));
-            lines.push("# If the unit runs a wrapper script, change the path in that script instead of the next line".to_owned());
-            lines.push(drop_in_command(unit, "binary", &settings));
-            lines.push(format!("systemctl restart {unit}"));
-        }
-        DetectedManager::Pm2 { name, home } => {
-            let (name, pm2) = (shell_quote(name), pm2_shell_command(home));
-            lines.push(format!("# In your ecosystem file, set `script` of {name} to {copy} and `kill_timeout` to 300000"));
-            lines.push("# Replace ECOSYSTEM_FILE with the path of that file".to_owned());
-            // PM2 defaults to the caller's directory, which would change a relative `--data-dir`.
-            let directory = quote(database.launch.working_dir.clone());
-            // The first restart raises the timeout, so that `delete` lets the database save its
-            // data. A wrong file name must fail before that.
-            lines.push(format!(
-                "file=$(realpath -e ECOSYSTEM_FILE) && {pm2} restart {name} --kill-timeout 300000 && {pm2} delete {name} && \
-                 {pm2} start \"$file\" --only {name} --cwd {directory} && {pm2} save"
-            ));
-        }
-        _ => lines.push(format!(
-            "# Stop process {} with SIGTERM, and start {copy} with the same arguments",
-            database.pid
-        )),
-    }
-    // Indented lines are never wrapped.
-    lines.join("\n  ")
-}
-
-#[cfg(test)]
-mod tests {
-    use aegis_updates_host::process::launch::Launch;
-
-    use super::super::profile::Profile;
-    use super::*;
-
-    #[test]
-    fn unit_is_not_rewritten_from_a_process_title() {
-        let binary = PathBuf::from("/usr/bin/valkey-server");
-        let launch = Launch {
-            arguments: vec![String::new(); 3],
-            environment: Default::default(),
-            working_dir: "/".into(),
-            owner: None,
-            limits: Default::default(),
-        };
-        let advice = instructions(&RunningDatabase {
-            profile: Profile::detect(&binary, "valkey-server *:6379", &launch),
-            pid: 1,
-            binary,
-            port: 6379,
-            host: None,
-            is_exposed: true,
-            launch,
-            manager: DetectedManager::Systemd {
-                unit: "valkey.service".to_owned(),
-            },
-        });
-        assert!(
-            advice.contains("systemctl edit --full valkey.service"),
-            "{advice}"
-        );
-        for wrong in ["printf", "systemctl restart", "--data-dir"] {
-            assert!(!advice.contains(wrong), "{advice}");
-        }
-    }
 }

@@ -12,8 +12,10 @@ use aegis_updates_host::storage::files;
 use rustix::fs::StatVfsMountFlags;
 
 use crate::config::check::host_is_local;
+use crate::config::database::Manager;
 use crate::config::{Config, Listen};
 use crate::daemon::data_directory::DataDirectory;
+use crate::daemon::database_setup::check_no_rival_unit;
 use crate::daemon::host;
 use crate::daemon::systemd_unit::DaemonUnit;
 
@@ -44,8 +46,10 @@ pub(super) fn run_host_checks(
         &format!("disk space in {}", dirs.data_dir.display()),
         check_disk_space(&dirs.data_dir),
     );
-    let needs_clock = needs_synchronized_clock(&config.listen);
-    report("clock", needs_clock.then(check_clock).flatten());
+    report("clock", check_clock(config));
+    if let Some(problem) = check_rival_unit(config) {
+        report("competing unit", Some(problem));
+    }
 }
 
 /// Members that reach each other only on loopback are on one machine, and share its clock.
@@ -80,6 +84,13 @@ fn check_sandbox(config: &Config, unit: &DaemonUnit) -> Option<String> {
         "the sandbox of {name}.service blocks access to {}. Run `{command}`",
         directory.display()
     ))
+}
+
+/// A unit can be enabled after the built-in supervisor has adopted the database.
+fn check_rival_unit(config: &Config) -> Option<String> {
+    let is_supervised = config.database.manager.is_none_or(|it| it == Manager::Own);
+    let port = host::port(config).filter(|_| is_supervised)?;
+    check_no_rival_unit(proc::find_database(&config.database.install(), port)?, port)
 }
 
 fn check_binary_not_shared(config: &Config) -> Option<String> {
@@ -155,7 +166,10 @@ fn check_disk_space(directory: &Path) -> Option<String> {
 }
 
 /// Checks that the clock is synchronized. Passes if `timedatectl` is unavailable.
-fn check_clock() -> Option<String> {
+pub fn check_clock(config: &Config) -> Option<String> {
+    if !needs_synchronized_clock(&config.listen) {
+        return None;
+    }
     let mut command = std::process::Command::new("timedatectl");
     let output = command
         .args(["show", "--property", "NTPSynchronized", "--value"])

@@ -29,8 +29,8 @@ use self::database::{
     check_kill_timeout, check_manager_supported, check_probes, check_process_manager,
     check_programs,
 };
-pub use self::machine::is_in_daemon_sandbox;
 use self::machine::run_host_checks;
+pub use self::machine::{check_clock, is_in_daemon_sandbox};
 use self::member::{
     check_balancer, check_daemon, check_port, check_quorum, check_status, local_client,
     other_nodes, stopped_daemon_findings,
@@ -263,9 +263,13 @@ pub async fn warnings(config: &Config, path: &Path) -> Vec<(&'static str, String
     };
     let firewall = obstacle.map(|it| format!("plans will be refused, because {it}"));
     let kill_timeout = check_kill_timeout(config, path).await;
+    let in_memory = pid
+        .filter(|_| config.database.adapter == Adapter::Aegis)
+        .and_then(super::database_setup::memory_warning);
     let warnings = [
         ("balancer", check_balancer(config).await),
         ("firewall", firewall.as_deref()),
+        ("data directory", in_memory),
         ("kill timeout", kill_timeout.as_deref()),
         ("start at boot", boot.as_deref()),
         ("certificate renewal", expiring.as_deref()),

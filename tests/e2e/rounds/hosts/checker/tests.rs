@@ -1,6 +1,7 @@
 //! Histories that the checker must reject, beside the closest ones that it must accept.
 
 use super::*;
+use crate::rounds::hosts::script::SERVICE_SEEDS;
 
 fn set(name: &str) -> BTreeSet<String> {
     BTreeSet::from([name.to_owned()])
@@ -67,6 +68,22 @@ fn refusal_needs_a_firewall_the_address_and_no_stop() {
             ..restarted()
         };
         assert_eq!(harms(&script, Step::Roll, &after).is_empty(), is_accepted);
+    }
+}
+
+#[test]
+fn service_file_excuses_no_refusal_or_failure() {
+    for script in SERVICE_SEEDS.map(Script::new) {
+        for exit_code in [1, STILL_RUNNING, FAILED, ROLLED_BACK, NEEDS_OPERATOR] {
+            let after = Observation {
+                exit_code,
+                output: format!("{DAEMON_ADDRESS} {STEP_ASIDE_NOTE}"),
+                ..Observation::default()
+            };
+            for step in [Step::Roll, Step::Rollback] {
+                assert!(!harms(&script, step, &after).is_empty(), "{script}");
+            }
+        }
     }
 }
 

@@ -1,0 +1,182 @@
+//! Finds the other hosts of the databases' cluster. They must join one aegis-updates cluster, because
+//! separate ones could take all nodes down at once. All functions block.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::time::Duration;
+
+use aegis_updates_core::base::address::host_of;
+use aegis_updates_host::adapter::aegis::command_line::CommandLine;
+use aegis_updates_host::process::proc;
+use anyhow::{anyhow, bail};
+use serde::Deserialize;
+
+use super::discovery::RunningDatabase;
+
+/// Aegis stalls for seconds while it saves its data.
+const PEER_LIST_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A host on which a peer of this host's databases runs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct OtherHost {
+    /// The host as `--peers` or the peer itself names it.
+    pub name: String,
+    /// Empty if the name does not resolve, or the peer reports only the address that it binds.
+    pub addresses: Vec<IpAddr>,
+}
+
+/// Returns each host once.
+pub(super) fn find(databases: &[RunningDatabase]) -> anyhow::Result<Vec<OtherHost>> {
+    let (mut configured, mut joined) = (Vec::new(), BTreeMap::new());
+    for database in databases {
+        configured.extend(remote_peers(&database.launch.arguments));
+        joined.extend(
+            joined_peers(database)?
+                .into_iter()
+                .map(|it| (it.id, it.address)),
+        );
+    }
+    let mut hosts = Vec::new();
+    let mut add = |host: OtherHost| {
+        let is_same = |it: &OtherHost| {
+            it.name == host.name || it.addresses.iter().any(|it| host.addresses.contains(it))
+        };
+        if !hosts.iter().any(is_same) {
+            hosts.push(host);
+        }
+    };
+    let (known, unknown): (Vec<_>, Vec<_>) = joined
+        .iter()
+        .partition(|(_, address)| !foreign_addresses(address).is_empty());
+    for peer in configured.iter().chain(known.into_iter().map(|it| it.1)) {
+        add(OtherHost {
+            name: host_of(peer),
+            addresses: foreign_addresses(peer),
+        });
+    }
+    // A peer that reports no usable address is probably one of those above.
+    if hosts.is_empty() {
+        hosts.extend(unknown.into_iter().map(|(id, address)| OtherHost {
+            name: format!("the peer {id} ({address})"),
+            addresses: Vec::new(),
+        }));
+    }
+    Ok(hosts)
+}
+
+/// Returns the peers that have joined the database and do not run on this host. Only the node that
+/// joins needs `--peers`, so the database's own arguments do not show them.
+fn joined_peers(database: &RunningDatabase) -> anyhow::Result<Vec<Peer>> {
+    // Nodes join over plain HTTP.
+    if database.tls_certificate().is_some() || !database.is_exposed {
+        return Ok(Vec::new());
+    }
+    let port = database.port;
+    let response = database.get("/api/v1/cluster/peers", PEER_LIST_TIMEOUT);
+    let response = response.map_err(anyhow::Error::from);
+    let mut peers = response.and_then(|it| parse_peers(&it)).map_err(|why| {
+        anyhow!(
+            "failed to read the peers of the database on port {port}: {why:#}. Nothing was changed. Repeat \
+             the command once the database responds"
+        )
+    })?;
+    let configured = CommandLine::of(&database.launch).peers;
+    let is_local = |address: SocketAddr| {
+        let listeners = proc::listening(address.port()).map_or(0, |it| it.sockets);
+        is_own_address(address) && is_local_peer_port(address.port(), listeners, port, &configured)
+    };
+    peers.retain(|peer| !resolve(&peer.address).any(is_local));
+    Ok(peers)
+}
+
+#[derive(Debug, Deserialize)]
+struct Peer {
+    id: String,
+    address: String,
+}
+
+/// Parses an HTTP response with Aegis's peer list.
+fn parse_peers(response: &str) -> anyhow::Result<Vec<Peer>> {
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
+    match head.split(' ').nth(1) {
+        Some("200") => Ok(serde_json::from_str(body)?),
+        // A server that requires a login, or lacks an admin, rejects every join too.
+        Some("401" | "503") => Ok(Vec::new()),
+        Some(status) => bail!("HTTP status {status}"),
+        None => Err(anyhow!("the response is incomplete")),
+    }
+}
+
+/// Whether a node of this host explains a peer on `port`, on which `listeners` local sockets listen.
+/// A peer reports the address that it binds, so one on another host can appear as `0.0.0.0`.
+/// `own_port` and `configured` are the `--port` and `--peers` of the database that lists the peer.
+fn is_local_peer_port(port: u16, listeners: usize, own_port: u16, configured: &[String]) -> bool {
+    let suffix = format!(":{port}");
+    // A database without `--peers` contacts no node, so it cannot have listed itself.
+    let own_listeners = usize::from(port == own_port && configured.is_empty());
+    listeners > own_listeners || configured.iter().any(|it| it.ends_with(&suffix))
+}
+
+/// Returns those of `--peers` whose address this host does not have.
+pub(super) fn remote_peers(arguments: &[String]) -> Vec<String> {
+    let mut peers = CommandLine::parse(arguments).peers;
+    peers.retain(|peer| !resolve(peer).any(is_own_address));
+    peers
+}
+
+fn resolve(peer: &str) -> impl Iterator<Item = SocketAddr> + use<> {
+    peer.to_socket_addrs().into_iter().flatten()
+}
+
+fn foreign_addresses(peer: &str) -> Vec<IpAddr> {
+    let foreign = resolve(peer).filter(|it| !is_own_address(*it));
+    foreign.map(|it| it.ip()).collect()
+}
+
+/// Reads the route, which sends no packet. A bind proves nothing if `ip_nonlocal_bind` is set.
+fn is_own_address(address: SocketAddr) -> bool {
+    let any = if address.is_ipv4() { "0.0.0.0" } else { "::" };
+    let source = UdpSocket::bind((any, 0)).and_then(|socket| {
+        socket.connect(address)?;
+        socket.local_addr()
+    });
+    source.is_ok_and(|it| it.ip().is_loopback() || it.ip() == address.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn joined_peer_needs_another_node_on_its_port() {
+        assert!(is_local_peer_port(9091, 1, 9090, &[]));
+        assert!(is_local_peer_port(
+            9091,
+            0,
+            9090,
+            &["127.0.0.1:9091".into()]
+        ));
+        assert!(!is_local_peer_port(9091, 0, 9090, &[]));
+        assert!(!is_local_peer_port(9090, 1, 9090, &[]));
+    }
+
+    #[test]
+    fn unreadable_peer_list_is_not_an_empty_one() {
+        let parse =
+            |status: u16, body: &str| parse_peers(&format!("HTTP/1.1 {status} X\r\n\r\n{body}"));
+        let list = r#"[{"id":"b","address":"0.0.0.0:9090"}]"#;
+        assert_eq!(parse(200, list).unwrap()[0].address, "0.0.0.0:9090");
+        assert!(parse(401, "").unwrap().is_empty());
+        parse(429, "[]").unwrap_err();
+        parse(200, "[{").unwrap_err();
+        parse_peers("").unwrap_err();
+    }
+
+    #[test]
+    fn only_a_peer_with_a_foreign_address_is_remote() {
+        let remote = |peers: &str| remote_peers(&["--peers".to_owned(), peers.to_owned()]);
+        assert!(remote("127.0.0.1:9091, 127.0.0.2:7001,").is_empty());
+        assert_eq!(remote("127.0.0.1:1,203.0.113.7:1"), ["203.0.113.7:1"]);
+    }
+}
