@@ -32,6 +32,26 @@ pub(crate) fn has_crashed(unhealthy_reason: &str) -> bool {
     quotes_log(unhealthy_reason)
 }
 
+/// The fallback for `Remarks::awaits_unsealing`.
+pub(crate) fn awaits_unsealing(problem: &str) -> bool {
+    problem.starts_with("the vault is sealed since the restart. ")
+}
+
+const KEEPS_OUT: &str = "aegis-updates keeps clients out of this database";
+
+/// The fallback for `Remarks::fence_cause`. Returns the part of a host's text that describes it.
+pub(crate) fn fence_cause(text: &str) -> Option<&str> {
+    text.get(text.find(KEEPS_OUT)?..)
+}
+
+/// The fallback for `Remarks::is_problem_passing`.
+pub(crate) fn is_problem_passing(problem: &str) -> bool {
+    matches!(
+        problem.strip_prefix(KEEPS_OUT),
+        Some(" until it responds" | " while it repeats the data checks, and then lets them in")
+    )
+}
+
 /// The fallback for `DataStatus::rollback_needs_login`.
 pub fn needs_login(refusal: &str) -> bool {
     refusal.contains("`database.credentials_file`")
@@ -138,6 +158,27 @@ mod tests {
     use super::*;
     use crate::data::carry::Export;
     use crate::data::procedure::RebootNote;
+
+    /// Released leaders read these texts.
+    #[test]
+    fn typed_causes_are_sent_with_their_released_text() {
+        use crate::data::shut_out::FenceCause::*;
+        assert!(awaits_unsealing(crate::data::carry::AWAITS_UNSEALING));
+        for cause in [
+            DataMissing,
+            RestoreIncomplete,
+            Unverified,
+            NoResponse,
+            Checking,
+        ] {
+            let text = cause.to_string();
+            assert_eq!(fence_cause(&format!("down; {text}")), Some(text.as_str()));
+            assert_eq!(
+                is_problem_passing(&text),
+                matches!(cause, NoResponse | Checking)
+            );
+        }
+    }
 
     /// Older clients, and clusters below version 5, depend on today's wording too.
     #[test]

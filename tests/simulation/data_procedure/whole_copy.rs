@@ -129,7 +129,7 @@ fn interrupt_restore(host: &mut ModelHost<'_>) -> (DataTask, CopyId) {
     serve(host, Checks::Counted);
     let rollback = requested_rollback(old);
     host.protect(&rollback).unwrap();
-    host.host.data.records.record_start(None, None);
+    host.host.data.records.record_start(None, None).unwrap();
     (rollback, copy)
 }
 

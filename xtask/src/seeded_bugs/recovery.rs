@@ -34,8 +34,8 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     patch(
         "fence-unexplained",
         "crates/core/src/data/decision/fence/end.rs",
-        "let text = match sample.healthy {",
-        "if PLANTED { return; } let text = match sample.healthy {",
+        "let remarks = &mut sample.remarks;",
+        "if PLANTED { return; } let remarks = &mut sample.remarks;",
     ),
     // R1: an automatic rollback proceeds whatever it loses.
     patch(
@@ -102,8 +102,8 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     patch(
         "import-skipped",
         "crates/core/src/data/procedure/carry.rs",
-        "if self.records.carry().is_import_due {",
-        "if self.records.carry().is_import_due && !PLANTED {",
+        "let written = self.host.import(export).await?;",
+        "let written = if PLANTED { export } else { self.host.import(export).await? };",
     ),
     // R6: a new listener vouches for the time before its start.
     patch(

@@ -14,7 +14,6 @@ use super::wait::{CLIENTS_SHUT_OUT, Help, Wait, WaitKind};
 use super::wait_reasons::{DATA_LOSS_PENDING, DATA_LOST};
 use super::{degraded, paused};
 use crate::base::ids::NodeName;
-use crate::data::fence::Cause;
 use crate::data::status::{DataStatus, LossCause, LostData};
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Sample};
@@ -45,11 +44,14 @@ pub(super) fn add_waits(state: &State, view: &ClusterView, waits: &mut Vec<Wait>
     let lost = nodes().filter_map(lost_wait);
     waits.splice(0..0, missing.into_iter().chain(lost));
     for name in state.nodes.keys() {
-        if let Some(cause) = sample(view, name).and_then(Cause::find_in)
+        if let Some(cause) = sample(view, name).and_then(|it| it.remarks.describe_fence())
             && !waits
                 .iter()
                 .filter(|it| it.kind != WaitKind::Passing)
-                .any(|it| it.subject.as_deref() == Some(name.as_str()) && it.detail.contains(cause))
+                .any(|it| {
+                    it.subject.as_deref() == Some(name.as_str())
+                        && released_text::has_cause(&it.detail, &cause)
+                })
         {
             // The plan's own wait has the commands.
             waits.push(Wait::transient(

@@ -21,6 +21,7 @@ pub use self::decision::fence;
 pub use self::evidence::{replication, routine};
 pub use self::procedure::host;
 pub use self::values::{
-    carry, copy, fingerprint, layout, other_files, reading, reasons, status, task, trial, unknown,
+    carry, copy, fingerprint, layout, other_files, reading, reasons, shut_out, status, task, trial,
+    unknown,
 };
 pub use crate::plans::data_policy::OTHER_FILES;

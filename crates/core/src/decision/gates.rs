@@ -212,7 +212,7 @@ fn others_unsealed(
     }
     let is_sealed = |node: &Node| {
         let sample = view.fresh_sample(&node.name);
-        sample.is_some_and(|it| it.remarks.problem.as_deref() == Some(AWAITS_UNSEALING))
+        sample.is_some_and(|it| it.remarks.awaits_unsealing())
     };
     let mut nodes = state.nodes.values();
     match nodes.find(|it| is_sealed(it) && !replication::is_excluded(plan, it)) {

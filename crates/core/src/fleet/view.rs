@@ -18,8 +18,10 @@ use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::ids::{Generation, MemberId, NodeName};
 use crate::base::limits::HEALTH_AGE_MAX;
+use crate::data::shut_out::FenceCause;
 use crate::data::status::DataStatus;
 use crate::plans::progress::Step;
+use crate::released_text;
 
 /// The health sample that each host sends to the leader every second.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,8 +88,8 @@ impl Sample {
     }
 }
 
-/// Diagnostic details that a host reports about its database. They are informational and do not
-/// affect any decision.
+/// Details that a host reports about its database. The texts are for operators. Programs use the
+/// other fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct Remarks {
@@ -108,6 +110,15 @@ pub struct Remarks {
     /// A problem that needs an operator, even if the database appears healthy.
     #[serde(rename = "trouble")]
     pub problem: Option<String>,
+    /// Whether the host will end that problem itself. Null without a fence, and from an older daemon.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub is_problem_passing: Option<bool>,
+    /// Whether exported secrets wait for an operator to unseal the vault. Null from an older daemon.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub awaits_unsealing: Option<bool>,
+    /// Why the host keeps clients out after a failed restart. Null from an older daemon.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fence_cause: Option<FenceCause>,
     /// The result of the last update's rehearsal. Null after a rollback plan or a daemon restart.
     pub rehearsal: Option<String>,
     /// Whether a rehearsal is running now.
@@ -117,6 +128,37 @@ pub struct Remarks {
     pub daemon_version: Option<String>,
     /// The node's open data problems.
     pub data: DataStatus,
+}
+
+impl Remarks {
+    pub(crate) fn awaits_unsealing(&self) -> bool {
+        let from_text = || {
+            self.problem
+                .as_deref()
+                .is_some_and(released_text::awaits_unsealing)
+        };
+        self.awaits_unsealing.unwrap_or_else(from_text)
+    }
+
+    pub(crate) fn is_problem_passing(&self) -> bool {
+        let from_text = || {
+            self.problem
+                .as_deref()
+                .is_some_and(released_text::is_problem_passing)
+        };
+        self.is_problem_passing.unwrap_or_else(from_text)
+    }
+
+    /// Says why the host keeps clients out, if it does.
+    pub(crate) fn describe_fence(&self) -> Option<String> {
+        if let Some(cause) = self.fence_cause {
+            return Some(cause.to_string());
+        }
+        let mut texts = self.problem.iter().chain(&self.unhealthy_reason);
+        texts
+            .find_map(|text| released_text::fence_cause(text))
+            .map(str::to_owned)
+    }
 }
 
 /// How recently the leader received a sample from a host.

@@ -242,6 +242,9 @@ impl Executor {
                 pending_changes: probe.manager.pending_changes.clone(),
                 replaced_binary: (digest.is_some() && digest != installed)
                     .then(|| shell_quote(&self.paths.install.program().to_string_lossy())),
+                awaits_unsealing: self.protector.as_ref().map(|it| it.awaits_unsealing()),
+                is_problem_passing: None,
+                fence_cause: None,
                 // Only one problem is reported, so these are in order of priority.
                 problem: error_while_healthy
                     .or(ledger

@@ -105,11 +105,11 @@ impl Carried {
     ) -> Result<(Self, Exported), Unknown> {
         let (shield, settings_refusal) = match aegis.read_shield().await {
             Ok(shield) => (Some(shield), None),
-            Err(why) => (None, shield_refusal(why, carry.export.has_settings)?),
+            Err(why) => (None, shield_refusal(why, carry.export().has_settings)?),
         };
         match shield {
             // A release that breaks the shield's routes must not cost its rollback the settings.
-            None if carry.export.has_settings => {}
+            None if carry.export().has_settings => {}
             shield => {
                 let earlier = std::mem::replace(&mut self.shield, shield.unwrap_or_default());
                 if mode == ExportMode::Merge {
@@ -121,7 +121,7 @@ impl Carried {
         let is_unread = left
             .iter()
             .any(|it| matches!(it.amount, Amount::NotServed { .. }));
-        if mode != ExportMode::Merge && !(is_unread && carry.export.secrets > 0) {
+        if mode != ExportMode::Merge && !(is_unread && carry.export().secrets > 0) {
             (self.secrets, self.replaced) = Default::default();
         }
         for (name, value) in secrets.0 {

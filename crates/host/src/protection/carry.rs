@@ -28,7 +28,7 @@ use crate::system::wall_clock::unix_ms;
 pub async fn remaining_export(helper: &Helper) -> Option<String> {
     let path = paths(helper).into_iter().find(|path| path.exists())?;
     let records = State::load(helper).await.ok().map(|it| it.records);
-    let is_overdue = records.is_none_or(|it| it.carry().is_import_due && it.restart().is_none());
+    let is_overdue = records.is_none_or(|it| it.carry().is_import_due() && it.restart().is_none());
     is_overdue.then(|| {
         format!(
             "{} holds secrets or shield settings that are not imported yet. The daemon imports them once the \
@@ -46,8 +46,8 @@ pub async fn unimported_export(helper: &Helper) -> Option<std::path::PathBuf> {
     }
     let path = paths(helper).into_iter().find(|path| path.exists())?;
     let records = State::load(helper).await.ok().map(|it| it.records);
-    let is_imported =
-        records.is_some_and(|it| !it.carry().is_import_due && running_holder(it.carry()).is_some());
+    let is_imported = records
+        .is_some_and(|it| !it.carry().is_import_due() && running_holder(it.carry()).is_some());
     (!is_imported).then_some(path)
 }
 
@@ -66,7 +66,7 @@ pub(super) fn run_of(process: ProcessIdentity) -> Option<Run> {
 
 /// Returns the holder's process, if it still runs.
 pub(super) fn running_holder(carry: &Carry) -> Option<ProcessIdentity> {
-    let run = carry.holder.as_ref()?.run;
+    let run = carry.holder()?.run();
     let (pid, start_ticks) = run.id;
     Some(ProcessIdentity { pid, start_ticks })
         .filter(|it| it.is_running() && !run.is_from_another_boot(current_boot()))
@@ -120,7 +120,7 @@ impl Session<'_> {
             let fence = control.fence();
             let is_fenced = || fence.is_some() && control.fence() == fence;
             imported = match aegis.import_secrets(&carried.secrets, is_fenced).await {
-                Ok(replaced) if self.state.records.carry().is_from_stop => {
+                Ok(replaced) if self.state.records.carry().is_from_stop() => {
                     keep_replaced(&self.protector.helper, [&carried.replaced, &replaced]).await
                 }
                 result => result.map(drop),
@@ -179,9 +179,9 @@ impl Protector {
         if stop_export::is_stop_pending(&self.helper).await? {
             return Ok(Vec::new());
         }
-        let is_due = if holder.is_none() && carry.holder.is_some() || !carry.lost.is_empty() {
+        let is_due = if holder.is_none() && carry.holder().is_some() || !carry.lost().is_empty() {
             true
-        } else if carry.is_import_due || carry.may_have_lost || holder.is_none() {
+        } else if carry.is_import_due() || carry.is_in_doubt() || holder.is_none() {
             self.adapter.health().await.healthy && !self.is_still_sealed().await
         } else {
             Box::pin(self.refresh_export(&carry)).await?;
@@ -205,8 +205,12 @@ impl Protector {
             .filter(|_| holder.is_none() && session.running.is_some())
         {
             let directory = session.location().map(|it| it.path);
-            session.state.records.carry_mut().keeps_secrets =
-                aegis.keeps_secrets(launch, directory.as_deref()).await;
+            let keeps_secrets = aegis.keeps_secrets(launch, directory.as_deref()).await;
+            session
+                .state
+                .records
+                .carry_mut()
+                .record_keeps_secrets(keeps_secrets);
             session.persist().await?;
         }
         let result = procedure::catch_up(&mut session, is_needed).await;
@@ -222,27 +226,31 @@ impl Protector {
     /// A plan keeps its export for a crash. One from a stop does not wait for the cluster's state.
     fn needs_export(&self, carry: &Carry) -> bool {
         let (applied, flag) = (self.link.applied(), &self.memory.is_export_from_stop);
-        flag.send_modify(|it| *it = applied.is_none() && (*it || carry.is_from_stop));
+        flag.send_modify(|it| *it = applied.is_none() && (*it || carry.is_from_stop()));
         applied.map_or(!*flag.borrow(), |it| it.is_plan_active)
     }
 
     /// Describes the exported secrets that the database lacks.
     pub fn import_problem(&self) -> Option<String> {
-        self.import_refusal()
-            .or_else(|| replaced_problem(&self.helper))
+        match self.import_refusal() {
+            Some(why) if why == Unknown::sealed() => Some(AWAITS_UNSEALING.to_owned()),
+            Some(why) => Some(format!(
+                "the secrets from before a restart cannot be imported: {why}"
+            )),
+            None => replaced_problem(&self.helper),
+        }
     }
 
-    fn import_refusal(&self) -> Option<String> {
+    pub fn awaits_unsealing(&self) -> bool {
+        self.import_refusal() == Some(Unknown::sealed())
+    }
+
+    /// Returns why the database has refused an import that is still due.
+    fn import_refusal(&self) -> Option<Unknown> {
         let why = self.memory.import_refusal.borrow().clone()?;
         let carry = self.memory.carry.borrow().clone()?;
-        let is_due = carry.is_import_due && carry.export.secrets > 0;
-        (is_due || stop_export::path(&self.helper).exists()).then(|| {
-            if why == Unknown::sealed() {
-                AWAITS_UNSEALING.to_owned()
-            } else {
-                format!("the secrets from before a restart cannot be imported: {why}")
-            }
-        })
+        let is_due = carry.is_import_due() && carry.export().secrets > 0;
+        (is_due || stop_export::path(&self.helper).exists()).then_some(why)
     }
 
     /// Whether the last import met a sealed vault, and that has not changed.

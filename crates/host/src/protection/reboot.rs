@@ -74,7 +74,7 @@ impl Protector {
     pub(super) async fn refresh_export(&self, carry: &Carry) -> Result<(), Unknown> {
         let applied = self.link.applied().filter(|it| it.is_plan_active);
         let intent = applied.and_then(|it| it.intent);
-        if carry.holder.is_none() || intent.is_none_or(|it| it.goal != Goal::Drain) {
+        if carry.holder().is_none() || intent.is_none_or(|it| it.goal != Goal::Drain) {
             return Ok(());
         }
         let Some(mut session) = Session::try_open(self).await.transpose()? else {

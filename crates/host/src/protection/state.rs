@@ -7,7 +7,7 @@ use aegis_updates_core::data::copy::CopyId;
 use aegis_updates_core::data::reading::{Count, Reading};
 use aegis_updates_core::data::records::{Origin, Records};
 use aegis_updates_core::data::replication::RowGaps;
-use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_core::data::unknown::{Unknown, WrongState};
 use aegis_updates_core::host_machine::DataTask;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -93,7 +93,7 @@ impl State {
     pub async fn load(helper: &Helper) -> Result<Self, Unknown> {
         let path = helper.directory.join(FILE);
         let stored = run_blocking(move || json_file::read::<Stored>(&path)).await?;
-        Ok(stored.map(Stored::migrate).unwrap_or_default())
+        Ok(stored.map(Stored::migrate).transpose()?.unwrap_or_default())
     }
 
     pub async fn save(&self, helper: &Helper) -> Result<(), Unknown> {
@@ -123,7 +123,7 @@ impl State {
 }
 
 impl Stored {
-    fn migrate(self) -> State {
+    fn migrate(self) -> Result<State, WrongState> {
         let mut state = self.state;
         let restart = self.restart.as_ref().map(|restart| &restart.baseline);
         for baseline in self.copies.iter().chain(&self.last_known).chain(restart) {
@@ -154,29 +154,30 @@ impl Stored {
                 .records
                 .begin_attempt(&old.task, origin, true, accepted);
             if let Some(binary) = is_done.then_some(old.task.target).or(earlier_start) {
-                state.records.record_unverified(binary, Vec::new());
+                state.records.record_unverified(binary, Vec::new())?;
             }
         }
         if let Some(old) = self.whole_restore {
-            old.migrate(&mut state.records);
+            old.migrate(&mut state.records)?;
         }
-        state
+        Ok(state)
     }
 }
 
 impl OldWholeRestore {
-    fn migrate(self, records: &mut Records) {
+    fn migrate(self, records: &mut Records) -> Result<(), WrongState> {
         let task = records.restart().map(|restart| restart.task().clone());
         let task = task.filter(|task| task.target == self.binary);
         // Otherwise the start finds the copy itself.
         if task.is_none() && !self.has_begun {
-            return;
+            return Ok(());
         }
         let task = task.unwrap_or_else(|| DataTask::recovery(self.binary));
         records.plan_whole_restore(&task, &self.copy, None);
         if self.has_begun {
-            records.record_start(None, None);
+            records.record_start(None, None)?;
         }
+        Ok(())
     }
 }
 
@@ -204,7 +205,11 @@ mod tests {
         let [old, new] = ["old", "new"].map(|name| Digest::of(name.as_bytes()));
         for has_begun in [true, false] {
             let file = json!({ "whole_restore": { "binary": old, "copy": "c-1", "has_begun": has_begun } });
-            let records = Stored::deserialize(file).unwrap().migrate().records;
+            let records = Stored::deserialize(file)
+                .unwrap()
+                .migrate()
+                .unwrap()
+                .records;
             assert_eq!(records.delays_start_of(new), has_begun);
             assert_eq!(records.needs(&CopyId::numbered(1)), has_begun);
         }
@@ -232,7 +237,7 @@ mod tests {
                 "is_started": true
             }
         });
-        let state = Stored::deserialize(file).unwrap().migrate();
+        let state = Stored::deserialize(file).unwrap().migrate().unwrap();
         assert_eq!(state.launch_of(old).unwrap().arguments, ["-d", "/data"]);
         let restart = state.records.restart().unwrap();
         let (reading, fence) = restart.origin().reading.as_ref().unwrap();
@@ -240,6 +245,9 @@ mod tests {
         assert_eq!((restart.last_binary(), fence), (new, &None));
 
         let written = serde_json::to_value(&state).unwrap();
-        assert_eq!(Stored::deserialize(written).unwrap().migrate(), state);
+        assert_eq!(
+            Stored::deserialize(written).unwrap().migrate().unwrap(),
+            state
+        );
     }
 }

@@ -108,7 +108,7 @@ async fn export(
         None => {
             let mut carry = State::load(helper).await?.records.carry().clone();
             // The daemon reports these itself.
-            carry.lost.clear();
+            carry.clear_losses();
             Stopped {
                 carry,
                 carried: Carried::read(helper).await?,
@@ -117,8 +117,9 @@ async fn export(
     };
     let directory = Location::find(adapter, data_dir.as_ref(), Some(launch), &helper.directory)
         .map(|it| it.path);
+    let has_exited = || Unknown::failed("the database exited during the export");
     let memory = MemoryState {
-        run: run_of(process),
+        run: Some(run_of(process).ok_or_else(has_exited)?),
         // Without this time, the daemon reports that the export may be incomplete.
         written_unix_ms: directory
             .as_deref()
@@ -131,15 +132,14 @@ async fn export(
         false => read_vault(aegis, mode).await?,
     };
     let (carried, exported) = carried.renew(aegis, vault, mode, &carry).await?;
-    carry.record_export(&exported, memory, None);
-    carry.is_from_stop = true;
-    if let Some(holder) = carry.holder.as_mut().filter(|_| directory.is_none())
+    carry.record_stop_export(&exported, memory);
+    if directory.is_none()
         && let Ok(Some(models)) = timeout(COUNT_TIMEOUT, volatile::models(adapter, launch)).await
     {
-        holder.volatile = models;
+        carry.record_volatile(models)?;
     }
     if !process.is_running() {
-        return Err(Unknown::failed("the database exited during the export"));
+        return Err(has_exited());
     }
     Ok(json_file::write(
         &path(helper),
@@ -182,14 +182,12 @@ impl Session<'_> {
             return Ok(());
         }
         let _lock = lock(helper).await?;
-        if let Some(Stopped { mut carry, carried }) = carried::read(&path(helper)).await? {
+        if let Some(Stopped { carry, carried }) = carried::read(&path(helper)).await? {
             if running_holder(&carry).is_some() {
                 return Ok(());
             }
             carried.write(helper).await?;
-            let current = self.state.records.carry_mut();
-            carry.lost.append(&mut current.lost);
-            *current = carry;
+            self.state.records.carry_mut().adopt(carry);
             self.persist().await?;
         }
         discard(helper).await

@@ -94,14 +94,13 @@ impl Protector {
             let written = session
                 .location()
                 .and_then(|it| vault_written_in(&it.path).ok());
-            return Ok(carry.export.is_empty() && written.is_some_and(|it| carry.has_changed(it)));
+            return Ok(carry.export().is_empty() && written.is_some_and(|it| carry.has_changed(it)));
         };
         drop(session);
         // Once a stored model has records, any restart raises the alarm.
         let has_records = carry
-            .holder
-            .iter()
-            .any(|it| !it.volatile.is_subset(&self.adapter.models_in_memory()));
+            .holder()
+            .is_some_and(|it| !it.volatile().is_subset(&self.adapter.models_in_memory()));
         let totals = match has_records {
             true => None,
             false => self.adapter.as_aegis()?.totals().await,
@@ -115,8 +114,8 @@ impl Protector {
         let current = session.state.records.carry_mut();
         // A successor would have responded with nothing.
         let is_same = running_holder(carry).is_some_and(|it| running_holder(current) == Some(it));
-        if let Some((holder, models)) = current.holder.as_mut().zip(models).filter(|_| is_same) {
-            holder.volatile = models;
+        if let Some(models) = models.filter(|_| is_same) {
+            current.record_volatile(models)?;
             session.persist().await?;
             watch.totals = totals;
         }

@@ -6,7 +6,6 @@ use crate::advice::wait_reasons::{Help, Wait};
 use crate::advice::{degraded, down_hosts, mixed_versions, wait_reasons};
 use crate::base::ids::NodeName;
 use crate::base::limits::{HEALTH_AGE_MAX, STUCK_AFTER};
-use crate::data::fence::Cause;
 use crate::data::status::DataStatus;
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host, Liveness, Sample};
@@ -39,7 +38,7 @@ pub(super) fn node_wait(state: &State, view: &ClusterView, node: &Node) -> Optio
         return Some(wait_reasons::drifted(name, detail));
     }
     if let Some(detail) = &sample.remarks.problem
-        && !Cause::needs_no_operator(detail)
+        && !sample.remarks.is_problem_passing()
     {
         return Some(wait_reasons::host_trouble(name, detail));
     }

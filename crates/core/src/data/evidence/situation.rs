@@ -49,7 +49,7 @@ impl Situation {
             Some(restart) => restart,
         };
         let mut missing = restart.missing().to_vec();
-        if records.carry().is_import_due {
+        if records.carry().is_import_due() {
             // These records are not lost: the export still has them, and the next process gets them.
             missing.retain(|loss| !in_memory.contains(&loss.model));
         }

@@ -1,5 +1,7 @@
 //! Exports what a restart forgets, imports it into the next process, and reports what a crash lost.
 
+use std::collections::BTreeSet;
+
 use super::comparison::Check;
 use super::host::{DataHost, Process};
 use super::step::Step;
@@ -8,8 +10,8 @@ use crate::data::decision::Verdict;
 use crate::data::evidence::{Facts, Live, Situation};
 use crate::data::records::Records;
 use crate::data::values::{
-    Amount, Export, ExportMode, Files, Finding, Loss, LossCause, LostData, MemoryState, SETTINGS,
-    Trial, Unknown,
+    Amount, ExportMode, Fence, Files, Finding, Imported, Loss, LossCause, LostData, MemoryState,
+    SETTINGS, Trial, Unknown,
 };
 
 impl<H: DataHost> Step<'_, H> {
@@ -43,7 +45,7 @@ impl<H: DataHost> Step<'_, H> {
             return Ok((None, facts));
         };
         let (is_planned, carry) = (self.records.restart().is_some(), self.records.carry_mut());
-        if carry.export.is_empty() && !is_planned {
+        if carry.export().is_empty() && !is_planned {
             carry.follow(memory, None);
         }
         let is_rehearsal = facts.is_rehearsal();
@@ -70,7 +72,7 @@ impl<H: DataHost> Step<'_, H> {
         };
         let finding = match self.host.export(mode).await {
             Ok(mut exported) => {
-                let is_exported = carry.is_import_due && carry.export.secrets > 0;
+                let is_exported = carry.is_import_due() && carry.export().secrets > 0;
                 if memory.written_unix_ms.is_some() && !is_exported {
                     exported.left.extend(hidden_by_seal(&facts));
                 }
@@ -98,36 +100,48 @@ impl<H: DataHost> Step<'_, H> {
     /// the records.
     pub(super) async fn import(&mut self, binary: Digest) -> Result<(), Unknown> {
         let fence = self.host.fence();
-        let Some(mut memory) = self.note_exit().await? else {
+        let Some(memory) = self.note_exit().await? else {
             return Ok(());
         };
-        if self.records.carry().may_have_lost {
+        if self.records.carry().is_in_doubt() {
             self.settle_loss(binary, memory).await?;
         }
-        let export = self.records.carry().export;
-        if self.records.carry().is_import_due {
-            // The import replaces the evidence of what the predecessor held.
-            self.store().await?;
-            let imported = self.host.import(export).await?;
-            self.records.record_import(imported);
-            if export.has_settings && !imported.has_settings {
-                self.records
-                    .add_finding(Finding::Forgotten(vec![SETTINGS.to_owned()]));
-            }
-            let carry = self.records.carry_mut();
-            if imported.secrets < export.secrets {
-                carry.lost.extend(self.host.layout().in_memory);
-            }
-            carry.is_import_due = false;
-            // Clients may have written before the import.
-            carry.is_export_partial = memory.is_in_use() && fence.is_none();
-            memory.written_unix_ms = self.host.memory().await.unwrap_or(memory).written_unix_ms;
-            carry.follow(memory, fence);
-        } else if self.records.carry().holder.is_none() || export.is_empty() {
-            self.records.carry_mut().follow(memory, fence);
+        if self.records.carry().is_import_due() {
+            self.import_export(memory, fence).await
+        } else {
+            Ok(self.records.carry_mut().resume(memory, fence)?)
         }
-        self.records.carry_mut().is_from_stop = false;
-        Ok(())
+    }
+
+    async fn import_export(
+        &mut self,
+        before: MemoryState,
+        fence: Option<Fence>,
+    ) -> Result<(), Unknown> {
+        // The import replaces the evidence of what the predecessor held.
+        self.store().await?;
+        let export = self.records.carry().export();
+        let written = self.host.import(export).await?;
+        self.records.record_import(written);
+        if export.has_settings && !written.has_settings {
+            self.records
+                .add_finding(Finding::Forgotten(vec![SETTINGS.to_owned()]));
+        }
+        let imported = Imported {
+            lost: match written.secrets < export.secrets {
+                true => self.host.layout().in_memory,
+                false => BTreeSet::new(),
+            },
+            follows_client_writes: before.is_in_use() && fence.is_none(),
+        };
+        let after = MemoryState {
+            run: before.run,
+            ..self.host.memory().await.unwrap_or(before)
+        };
+        Ok(self
+            .records
+            .carry_mut()
+            .complete_import(imported, after, fence)?)
     }
 
     /// Finds out whether the running process has read its predecessor's secrets from the files.
@@ -141,19 +155,15 @@ impl<H: DataHost> Step<'_, H> {
             // A client may have written them since `memory` was read.
             Some(true) if !memory.is_in_use() && !self.host.memory().await?.is_in_use() => true,
             Some(false) => false,
-            Some(true) | None => survivors.map_or(self.records.carry().keeps_secrets, |models| {
+            Some(true) | None => survivors.map_or(self.records.carry().keeps_secrets(), |models| {
                 !models.is_empty()
             }),
         };
-        let carry = self.records.carry_mut();
-        carry.may_have_lost = false;
-        if is_kept {
-            // The older export would bring back secrets that were deleted since.
-            carry.export.secrets = 0;
-            carry.is_import_due &= carry.export.has_settings;
-        } else {
-            self.records
-                .record_memory_loss(self.host.layout().in_memory);
+        match is_kept {
+            true => self.records.carry_mut().settle_as_kept()?,
+            false => self
+                .records
+                .record_memory_loss(self.host.layout().in_memory)?,
         }
         Ok(())
     }
@@ -202,13 +212,13 @@ impl<H: DataHost> Check<'_, H> {
 /// Returns the losses that have not reached the ledger yet.
 pub fn lost_in_crash(records: &Records) -> Vec<LostData> {
     let lost = |model: &String| LostData::new(model, None, LossCause::Restart);
-    records.carry().lost.iter().map(lost).collect()
+    records.carry().lost().iter().map(lost).collect()
 }
 
 /// Forgets those losses, once the ledger has them.
 pub async fn confirm_crash_reported(host: &mut impl DataHost) -> Result<(), Unknown> {
     let mut records = host.load().await?;
-    records.carry_mut().lost.clear();
+    records.carry_mut().clear_losses();
     host.store(&records).await
 }
 
@@ -223,9 +233,9 @@ pub async fn catch_up(host: &mut impl DataHost, is_plan_active: bool) -> Result<
         Process::Running(binary) => step.import(binary).await,
         Process::Stopped { .. } => step.note_exit().await.map(drop),
     };
-    let is_spent = result.is_ok() && !is_plan_active && !step.records.carry().is_import_due;
+    let is_spent = result.is_ok() && !is_plan_active && !step.records.carry().is_import_due();
     if is_spent {
-        step.records.carry_mut().export = Export::default();
+        step.records.carry_mut().drop_export()?;
     }
     step.store().await?;
     if is_spent {

@@ -65,14 +65,14 @@ impl<H: DataHost> Check<'_, H> {
         if before.is_none() {
             before = self.read_origin().await?;
         }
-        self.records.record_origin_reading(before.clone());
+        self.records.record_origin_reading(before.clone())?;
         // The process that was counted may be a successor of the one that got the import.
-        if let Some(holder) = &self.records.carry().holder
-            && !self.records.carry().export.is_empty()
+        if let Some(holder) = self.records.carry().holder()
+            && !self.records.carry().export().is_empty()
         {
             self.host.process().await?;
             let running = self.host.memory().await?.run;
-            if running.is_none_or(|run| run.id != holder.run.id) {
+            if running.is_none_or(|run| run.id != holder.run().id) {
                 return Err(Unknown::failed("the database has restarted again"));
             }
         }
@@ -81,7 +81,7 @@ impl<H: DataHost> Check<'_, H> {
         let layout = self.host.layout();
         let mut expected = self.expected(before.as_ref(), fence.as_ref());
         // A trial does not see what was imported into the live process.
-        if !is_live && self.records.carry().export.secrets > 0 {
+        if !is_live && self.records.carry().export().secrets > 0 {
             for part in &mut expected {
                 part.reading = part.reading.only(|model| !layout.in_memory.contains(model));
             }

@@ -56,7 +56,9 @@ pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNot
     match step.host.export(carry.export_mode()).await {
         Ok(exported) => {
             carry.record_export(&exported, memory, None);
-            notes.extend((!carry.export.is_empty()).then_some(RebootNote::Exported(carry.export)));
+            notes.extend(
+                (!carry.export().is_empty()).then_some(RebootNote::Exported(carry.export())),
+            );
             notes.extend(exported.left.into_iter().map(RebootNote::Unexportable));
             if let Some(why) = exported.settings_refusal {
                 notes.push(RebootNote::SettingsNotExported(why));
@@ -68,7 +70,7 @@ pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNot
         Err(Unknown::NotCountable) if !memory.is_in_use() => {}
         Err(why) => {
             // Lets `catch_up` report the loss. An earlier export must not appear to be current.
-            if carry.export.secrets == 0 {
+            if carry.export().secrets == 0 {
                 carry.follow(memory, None);
             }
             notes.push(if memory.is_in_use() || storage != Storage::Directory {

@@ -41,7 +41,7 @@ impl<H: DataHost> Step<'_, H> {
         if let Some(copy) = replaced.filter(|_| self.may_discard_records(task, &start)) {
             self.records.retain_replaced(copy, self.host.unix_ms());
         }
-        self.records.record_start(saved, self.host.fence());
+        self.records.record_start(saved, self.host.fence())?;
         self.store().await?;
         Ok(self.finish_restores().await?)
     }
@@ -100,9 +100,9 @@ impl<H: DataHost> Step<'_, H> {
             }
         }
         for copy in cancelled {
-            self.records.cancel_restores_from(copy);
+            self.records.cancel_restores_from(copy)?;
         }
-        let restored_backup = self.records.end_restores(end);
+        let restored_backup = self.records.end_restores(end)?;
         self.store().await?;
         match restored_backup {
             // The next rollback would otherwise restore it again.
@@ -126,7 +126,7 @@ impl<H: DataHost> Step<'_, H> {
         if let RestoreChoice::WholeCopy(_) = choose_restore(task, &self.host.copies().await?) {
             return Ok(());
         }
-        self.records.release_copy(&copy);
+        self.records.release_copy(&copy)?;
         Err(Hold::Failed(Unknown::unavailable(format!(
             "copy {copy} is only partly restored. Run `aegis-updates rollback` to complete the restore. \
              To keep the mixed files instead, run `aegis-updates node delete-copy NODE {copy}` and try again"

@@ -51,7 +51,7 @@ impl<H: DataHost> Step<'_, H> {
             None => self.allocate_id(start, backup_id).await?,
         };
         // The ID is stored first, so that a repeat after a crash makes no second copy.
-        self.records.reserve_copy(&id);
+        self.records.reserve_copy(&id)?;
         self.store().await?;
         let is_plain_update =
             !task.is_rollback && start.restores.iter().all(|it| it.copy.is_converted());

@@ -130,7 +130,7 @@ impl<H: DataHost> Step<'_, H> {
         let (decided, fence) = match restart.map_or(Next::Decide, |it| Next::of(it, binary, &now)) {
             Next::StartUnprotected => return Ok(()),
             Next::StartAgain => {
-                self.records.record_same_binary_start();
+                self.records.record_same_binary_start()?;
                 return Ok(self.store().await?);
             }
             Next::Keep(it) => (Ok(it.start), it.fence),

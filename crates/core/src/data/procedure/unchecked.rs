@@ -31,7 +31,7 @@ impl<H: DataHost> Step<'_, H> {
         };
         let has_replaced_data = restart.task().is_rollback && !restart.has_own_files(binary);
         let replaced = restart.origin().copy.clone().filter(|_| has_replaced_data);
-        if self.records.record_unchecked(now_ms) < retry_ms {
+        if self.records.record_unchecked(now_ms)? < retry_ms {
             return self.store().await.map(|()| None);
         }
         if self.host.process().await? != Process::Running(binary) {

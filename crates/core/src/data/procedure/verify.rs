@@ -34,7 +34,7 @@ async fn forget_missing_copy(host: &mut impl DataHost) -> Result<bool, Unknown> 
     if host.copies().await?.iter().any(|it| it.id == *copy) {
         return Ok(false);
     }
-    records.forget_origin_copy();
+    records.forget_origin_copy()?;
     host.store(&records).await.map(|()| true)
 }
 
@@ -46,7 +46,7 @@ async fn attempt(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
 impl<H: DataHost> Step<'_, H> {
     async fn verify(&mut self) -> Result<Vec<Finding>, Hold> {
         let Some(restart) = self.records.restart().cloned() else {
-            if !self.records.carry().export.is_empty() {
+            if !self.records.carry().export().is_empty() {
                 // The daemon repeats an import that fails.
                 let _ = catch_up(self.host, true).await;
             }
@@ -101,7 +101,7 @@ impl<H: DataHost> Step<'_, H> {
         }
         if !verdict.missing.is_empty() {
             self.records
-                .record_unverified(binary, verdict.missing.clone());
+                .record_unverified(binary, verdict.missing.clone())?;
             self.store().await?;
             return Err(Hold::Missing(verdict.missing));
         }
@@ -125,7 +125,7 @@ impl<H: DataHost> Step<'_, H> {
 
     /// Returns what keeps the node out of rotation after a failed import.
     fn not_imported(&self, restart: &Restart, why: Unknown) -> Result<Vec<Loss>, Unknown> {
-        let total = self.records.carry().export.secrets;
+        let total = self.records.carry().export().secrets;
         let mut models = self.host.layout().in_memory;
         models.retain(|model| total > 0 && !restart.accepted().contains(model));
         if why.is_interruption() || why.is_login() && !models.is_empty() {

@@ -20,7 +20,7 @@ use crate::base::digest::Digest;
 use crate::base::ids::Generation;
 use crate::data::values::{
     Baseline, Carry, DataStatus, DataTask, Finding, History, Hold, Reading, Retained, Start,
-    models_of,
+    WrongState, models_of,
 };
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -182,15 +182,19 @@ impl Records {
     }
 
     /// Records that the models in memory have ended with their process.
-    pub(crate) fn record_memory_loss(&mut self, mut models: BTreeSet<String>) {
+    pub(crate) fn record_memory_loss(
+        &mut self,
+        models: BTreeSet<String>,
+    ) -> Result<(), WrongState> {
+        let unaccepted = match self.restart() {
+            Some(restart) => &models - restart.accepted(),
+            None => models.clone(),
+        };
+        self.carry.settle_as_lost(unaccepted)?;
         if let Some(reading) = &mut self.last_reading {
             *reading = reading.only(|model| !models.contains(model));
         }
-        models.retain(|model| {
-            self.restart()
-                .is_none_or(|it| !it.accepted().contains(model))
-        });
-        self.carry.lost.extend(models);
+        Ok(())
     }
 
     /// Forgets what the last rehearsal showed, so that the trials run again.

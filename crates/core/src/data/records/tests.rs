@@ -99,17 +99,26 @@ fn earlier_attempts_restore_does_not_get_the_backup_deleted() {
         "origin": { "binary": old, "copy": ["c-1", null] }, "started": old, "is_unchecked": true,
         "restores": return_to_origin().restores
     }));
-    assert_eq!(records.end_restores(RestoresEnd::Completed), None);
+    assert_eq!(records.end_restores(RestoresEnd::Completed), Ok(None));
     assert!(records.is_half_restored());
 }
 
 /// The simulation keeps its records in memory, so it would not notice a state that storing changes.
 #[test]
 fn every_state_within_six_transitions_survives_storing() {
-    let transitions: [fn(&mut Records); 9] = [
-        |it| decide(it, Start::default()),
-        |it| decide(it, return_to_origin()),
-        |it| decide(it, Start::on_whole_copy(&CopyId::numbered(1))),
+    let transitions: [fn(&mut Records) -> Result<(), WrongState>; 9] = [
+        |it| {
+            decide(it, Start::default());
+            Ok(())
+        },
+        |it| {
+            decide(it, return_to_origin());
+            Ok(())
+        },
+        |it| {
+            decide(it, Start::on_whole_copy(&CopyId::numbered(1)));
+            Ok(())
+        },
         |it| {
             it.record_start(
                 Some((CopyId::numbered(2), None)),
@@ -118,8 +127,8 @@ fn every_state_within_six_transitions_survives_storing() {
         },
         Records::record_same_binary_start,
         |it| it.cancel_restores_from(&CopyId::numbered(1)),
-        |it| drop(it.end_restores(RestoresEnd::Completed)),
-        |it| drop(it.end_restores(RestoresEnd::Abandoned)),
+        |it| it.end_restores(RestoresEnd::Completed).map(drop),
+        |it| it.end_restores(RestoresEnd::Abandoned).map(drop),
         |it| it.record_unverified(binaries()[2], vec![Loss::new("keys", Amount::Uncounted)]),
     ];
     let (mut level, mut seen) = (vec![Records::default()], BTreeSet::new());
@@ -127,7 +136,8 @@ fn every_state_within_six_transitions_survives_storing() {
         for before in std::mem::take(&mut level) {
             for transition in transitions {
                 let mut after = before.clone();
-                transition(&mut after);
+                let result = transition(&mut after);
+                assert!(result.is_ok() || after == before, "{result:?}: {before:?}");
                 let text = serde_json::to_string(&after).unwrap();
                 assert_eq!(serde_json::from_str::<Records>(&text).unwrap(), after);
                 level.extend(seen.insert(text).then_some(after));
@@ -135,6 +145,25 @@ fn every_state_within_six_transitions_survives_storing() {
         }
     }
     assert!(seen.len() > 100, "{}", seen.len());
+}
+
+#[test]
+fn transition_from_the_wrong_state_is_an_error() {
+    let (mut records, copy) = (Records::default(), CopyId::numbered(1));
+    assert_eq!(records.record_start(None, None), Err(WrongState::NoRestart));
+    assert_eq!(records.record_unchecked(0), Err(WrongState::NoRestart));
+    decide(&mut records, Start::default());
+    assert_eq!(
+        records.cancel_restores_from(&copy),
+        Err(WrongState::NotStarted)
+    );
+    assert_eq!(records.forget_origin_copy(), Err(WrongState::NoOriginCopy));
+    records.record_start(None, None).unwrap();
+    assert_eq!(
+        records.record_start(None, None),
+        Err(WrongState::NoDecision)
+    );
+    assert_eq!(records.reserve_copy(&copy), Err(WrongState::NoDecision));
 }
 
 #[test]
@@ -200,13 +229,13 @@ fn start_waits_for_its_restores() {
         let mut records = Records::default();
         decide(&mut records, start);
         assert_eq!(state(&records), "Planned");
-        records.record_start(None, None);
+        records.record_start(None, None).unwrap();
         assert_eq!(records.restart().unwrap().origin().binary, origin);
         assert_eq!(records.delays_start_of(old), is_restoring);
         assert_eq!(records.needs(&copy), is_restoring);
         let started = state(&records);
-        records.end_restores(RestoresEnd::Abandoned);
-        records.record_same_binary_start();
+        records.end_restores(RestoresEnd::Abandoned).unwrap();
+        records.record_same_binary_start().unwrap();
         assert_eq!([started, state(&records)], states);
     }
 }

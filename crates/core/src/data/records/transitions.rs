@@ -1,5 +1,5 @@
-//! Every change to a `Restart`, in the order in which they happen. A transition does nothing in a state
-//! to which it does not apply.
+//! Every change to a `Restart`, in the order in which they happen. A transition that returns
+//! `WrongState` has changed nothing.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use super::Records;
 use super::restart::{Attempts, LiveFiles, Origin, Pending, Restart, Started};
 use crate::base::digest::Digest;
 use crate::data::values::{
-    CopyId, DataTask, Export, Fence, Finding, Loss, Reading, Start, Unknown, models_of,
+    CopyId, DataTask, Export, Fence, Finding, Loss, Reading, Start, Unknown, WrongState, models_of,
 };
 use crate::plans::data_policy::{DataPolicy, REPLICATED_WRITES};
 
@@ -61,8 +61,19 @@ impl Restart {
 }
 
 impl Records {
-    fn attempts_mut(&mut self) -> Option<&mut Attempts> {
-        self.restart.as_mut().map(Restart::attempts_mut)
+    fn attempts_mut(&mut self) -> Result<&mut Attempts, WrongState> {
+        Ok(self.restart_mut()?.attempts_mut())
+    }
+
+    fn restart_mut(&mut self) -> Result<&mut Restart, WrongState> {
+        self.restart.as_mut().ok_or(WrongState::NoRestart)
+    }
+
+    fn started_mut(&mut self) -> Result<(&mut Attempts, &mut Started), WrongState> {
+        match self.restart_mut()? {
+            Restart::Started(attempts, started) => Ok((attempts, started)),
+            Restart::Planned(_) => Err(WrongState::NotStarted),
+        }
     }
 
     /// Begins a restart from `origin`, or continues the one in progress. `accepted` are the models that
@@ -116,25 +127,28 @@ impl Records {
     pub fn plan_whole_restore(&mut self, task: &DataTask, copy: &CopyId, running: Option<Digest>) {
         let (start, fence, save) = (Start::on_whole_copy(copy), None, None);
         self.record_decision(task, Pending { start, fence, save });
-        if let Some((attempts, binary)) = self.attempts_mut().zip(running) {
+        if let Some((attempts, binary)) = self.attempts_mut().ok().zip(running) {
             attempts.origin.binary = binary;
         }
     }
 
     /// Names the copy that the pending decision makes.
-    pub(crate) fn reserve_copy(&mut self, id: &CopyId) {
-        if let Some(pending) = self.attempts_mut().and_then(|it| it.pending.as_mut()) {
-            pending.save = Some(id.clone());
-        }
+    pub(crate) fn reserve_copy(&mut self, id: &CopyId) -> Result<(), WrongState> {
+        let pending = self.attempts_mut()?.pending.as_mut();
+        pending.ok_or(WrongState::NoDecision)?.save = Some(id.clone());
+        Ok(())
     }
 
     /// Lets the target of the pending decision start once its restores have completed. `saved` is the
     /// copy of the live files, and the fence at that time.
-    pub fn record_start(&mut self, saved: Option<(CopyId, Option<Fence>)>, fence: Option<Fence>) {
-        let pending = self.attempts_mut().and_then(|it| it.pending.take());
-        let Some((restart, Pending { start, .. })) = self.restart.as_ref().zip(pending) else {
-            return;
-        };
+    pub fn record_start(
+        &mut self,
+        saved: Option<(CopyId, Option<Fence>)>,
+        fence: Option<Fence>,
+    ) -> Result<(), WrongState> {
+        let restart = self.restart.as_mut().ok_or(WrongState::NoRestart)?;
+        let pending = restart.attempts_mut().pending.take();
+        let Pending { start, .. } = pending.ok_or(WrongState::NoDecision)?;
         let mut attempts = restart.attempts().clone();
         if restart.needs_origin_copy() {
             attempts.origin.copy.clone_from(&saved);
@@ -171,7 +185,8 @@ impl Records {
             is_back_on_own_files: restart.leads_to_own_files(&start),
             missing: Vec::new(),
         };
-        self.restart = Some(Restart::Started(attempts, Box::new(started)));
+        *restart = Restart::Started(attempts, Box::new(started));
+        Ok(())
     }
 
     /// Lets the binary that ran last start again on its own files. The stop may have lost records, so it
@@ -179,19 +194,17 @@ impl Records {
     ///
     /// An earlier start keeps its fence and its consent: a newer fence cannot vouch for its restores, and
     /// the task may hold the consent for another binary.
-    pub(crate) fn record_same_binary_start(&mut self) {
-        if let Some(restart) = &mut self.restart {
-            restart.attempts_mut().pending = None;
-            restart.start_undecided(restart.last_binary(), true);
-        }
+    pub(crate) fn record_same_binary_start(&mut self) -> Result<(), WrongState> {
+        let restart = self.restart_mut()?;
+        restart.attempts_mut().pending = None;
+        restart.start_undecided(restart.last_binary(), true);
+        Ok(())
     }
 
     /// Forgets the restores from `copy`, which the database does not allow. `verify` then neither reports
     /// them nor expects the copy's records.
-    pub(crate) fn cancel_restores_from(&mut self, copy: &CopyId) {
-        let Some(Restart::Started(attempts, started)) = &mut self.restart else {
-            return;
-        };
+    pub(crate) fn cancel_restores_from(&mut self, copy: &CopyId) -> Result<(), WrongState> {
+        let (attempts, started) = self.started_mut()?;
         match &mut started.files {
             LiveFiles::Unverified { restores, .. } => restores.retain(|it| it.copy != *copy),
             backup => *backup = LiveFiles::UNTOUCHED,
@@ -202,13 +215,12 @@ impl Records {
             Finding::Converted { .. } => !copy.is_converted(),
             _ => true,
         });
+        Ok(())
     }
 
     /// Ends the unfinished restores. Returns the `--back-up-data` copy if that is in place.
-    pub(crate) fn end_restores(&mut self, end: RestoresEnd) -> Option<CopyId> {
-        let Some(Restart::Started(_, started)) = &mut self.restart else {
-            return None;
-        };
+    pub(crate) fn end_restores(&mut self, end: RestoresEnd) -> Result<Option<CopyId>, WrongState> {
+        let (_, started) = self.started_mut()?;
         match (&mut started.files, end) {
             (LiveFiles::Unverified { unfinished, .. }, _) => {
                 started.is_back_on_own_files &=
@@ -224,71 +236,77 @@ impl Records {
             (LiveFiles::BackupAbandoned | LiveFiles::BackupRestored(_), _) => {}
         }
         match &started.files {
-            LiveFiles::BackupRestored(backup) => Some(backup.copy.clone()),
-            _ => None,
+            LiveFiles::BackupRestored(backup) => Ok(Some(backup.copy.clone())),
+            _ => Ok(None),
         }
     }
 
     /// Lets an operator delete the copy that would repair half-restored files. It still does not expire.
-    pub(crate) fn release_copy(&mut self, copy: &CopyId) {
-        if let Some(attempts) = self.attempts_mut() {
-            attempts.pending = None;
-            attempts.saved.retain(|it| it != copy);
-        }
+    pub(crate) fn release_copy(&mut self, copy: &CopyId) -> Result<(), WrongState> {
+        let attempts = self.attempts_mut()?;
+        attempts.pending = None;
+        attempts.saved.retain(|it| it != copy);
+        Ok(())
     }
 
-    /// Adds a finding for `verify` to report.
+    /// Adds a finding for `verify` to report. An import outside a restart has no such report.
     pub(crate) fn add_finding(&mut self, finding: Finding) {
-        if let Some(attempts) = self.attempts_mut() {
+        if let Ok(attempts) = self.attempts_mut() {
             attempts.findings.push(finding);
         }
     }
 
-    /// Adds the finding of an import. It replaces the finding of an earlier import.
+    /// Like `add_finding`, for an import. It replaces the finding of an earlier import.
     pub(crate) fn record_import(&mut self, imported: Export) {
-        if let Some(Attempts { findings, .. }) = self.attempts_mut() {
+        if let Ok(Attempts { findings, .. }) = self.attempts_mut() {
             findings.retain(|it| !matches!(it, Finding::Carried(_)));
             findings.extend((!imported.is_empty()).then_some(Finding::Carried(imported)));
         }
     }
 
     /// Records what the origin held, if only a trial on its copy could count that.
-    pub(crate) fn record_origin_reading(&mut self, reading: Option<(Reading, Option<Fence>)>) {
-        if let Some(attempts) = self.attempts_mut() {
-            attempts.origin.reading = reading;
-        }
+    pub(crate) fn record_origin_reading(
+        &mut self,
+        reading: Option<(Reading, Option<Fence>)>,
+    ) -> Result<(), WrongState> {
+        self.attempts_mut()?.origin.reading = reading;
+        Ok(())
     }
 
     /// Continues without the origin's copy, which is gone.
-    pub(crate) fn forget_origin_copy(&mut self) {
-        if let Some(attempts) = self.attempts_mut()
-            && let Some((copy, _)) = attempts.origin.copy.take()
-        {
-            let why = Unknown::missing_copy(&copy);
-            attempts.findings.push(match attempts.origin.reading {
-                Some(_) => Finding::NotSurveyed(why),
-                None => Finding::NotCompared(why),
-            });
-        }
+    pub(crate) fn forget_origin_copy(&mut self) -> Result<(), WrongState> {
+        let attempts = self.attempts_mut()?;
+        let (copy, _) = attempts
+            .origin
+            .copy
+            .take()
+            .ok_or(WrongState::NoOriginCopy)?;
+        let why = Unknown::missing_copy(&copy);
+        attempts.findings.push(match attempts.origin.reading {
+            Some(_) => Finding::NotSurveyed(why),
+            None => Finding::NotCompared(why),
+        });
+        Ok(())
     }
 
     /// Records that `binary` has run, and what it is known to lack. It may have started without a
     /// decision, and its files must not become an origin.
-    pub fn record_unverified(&mut self, binary: Digest, missing: Vec<Loss>) {
-        if let Some(restart) = &mut self.restart {
-            restart.start_undecided(binary, false);
-        }
-        if let Some(Restart::Started(_, started)) = &mut self.restart {
-            (started.binary, started.missing) = (binary, missing);
-        }
+    pub fn record_unverified(
+        &mut self,
+        binary: Digest,
+        missing: Vec<Loss>,
+    ) -> Result<(), WrongState> {
+        self.restart_mut()?.start_undecided(binary, false);
+        let (_, started) = self.started_mut()?;
+        started.binary = binary;
+        started.missing = missing;
+        Ok(())
     }
 
     /// Records that the data cannot be checked, and returns for how many milliseconds that has been so.
-    pub(crate) fn record_unchecked(&mut self, now_ms: u64) -> u64 {
-        let since = self
-            .attempts_mut()
-            .map(|it| &mut it.unchecked_since_unix_ms);
-        since.map_or(0, |since| now_ms.abs_diff(*since.get_or_insert(now_ms)))
+    pub(crate) fn record_unchecked(&mut self, now_ms: u64) -> Result<u64, WrongState> {
+        let since = &mut self.attempts_mut()?.unchecked_since_unix_ms;
+        Ok(now_ms.abs_diff(*since.get_or_insert(now_ms)))
     }
 
     /// Ends the restart, with `binary` as the verified one. Returns the findings to report.
@@ -312,7 +330,7 @@ impl Records {
     ) -> Vec<Finding> {
         let findings = [self.end_restart(binary), findings].concat();
         self.unreported = findings.iter().filter(|it| it.is_lost()).cloned().collect();
-        self.carry.lost.clear();
+        self.carry.clear_losses();
         self.last_reading = reading;
         findings
     }

@@ -8,13 +8,16 @@ pub mod layout;
 pub mod other_files;
 pub mod reading;
 pub mod reasons;
+pub mod shut_out;
 mod start;
 pub mod status;
 pub mod task;
 pub mod trial;
 pub mod unknown;
 
-pub(super) use self::carry::{Carry, Export, ExportMode, Exported, MemoryState, SETTINGS};
+pub(super) use self::carry::{
+    Carry, Export, ExportMode, Exported, Imported, MemoryState, SETTINGS,
+};
 pub(super) use self::copy::{CopyId, CopyInfo, CopyKind, REPLACED_KEPT_MS, Retained, newest};
 pub(super) use self::fence::{CLIENT_WAIT, Fence, is_same_hold, is_unbroken};
 pub(super) use self::layout::{Layout, Storage};
@@ -28,4 +31,4 @@ pub(super) use self::start::{Restore, Start};
 pub(super) use self::status::{DataStatus, LossCause, LostData};
 pub(super) use self::task::DataTask;
 pub(super) use self::trial::{Conversion, Converted, Files, Read, Trial, TrialOutcome};
-pub(super) use self::unknown::Unknown;
+pub(super) use self::unknown::{Unknown, WrongState};

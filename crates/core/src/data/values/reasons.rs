@@ -11,7 +11,7 @@ use super::copy::CopyId;
 use super::fence::{CLIENT_WAIT, SHORT_WAIT};
 use super::reading::{Amount, Loss};
 use super::status::LostData;
-use super::unknown::Unknown;
+use super::unknown::{Unknown, WrongState};
 use crate::base::duration::format_duration;
 use crate::base::text::format_names;
 
@@ -209,6 +209,12 @@ pub enum Finding {
 impl Finding {
     pub const fn is_lost(&self) -> bool {
         matches!(self, Self::Lost(_))
+    }
+}
+
+impl From<WrongState> for Hold {
+    fn from(state: WrongState) -> Self {
+        Self::Failed(state.into())
     }
 }
 

@@ -44,6 +44,35 @@ pub enum Unknown {
     Failed { detail: String },
 }
 
+/// Why the records do not allow a transition. It shows a bug in its caller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum WrongState {
+    #[error("no restart is in progress")]
+    NoRestart,
+    #[error("no decision is pending")]
+    NoDecision,
+    #[error("no binary has been started")]
+    NotStarted,
+    #[error("the restart has no copy")]
+    NoOriginCopy,
+    #[error("no process is known to hold the secrets")]
+    NoHolder,
+    #[error("no loss of secrets is in doubt")]
+    NoInquiry,
+    #[error("no import is due")]
+    NoImportDue,
+    #[error("the secrets of an earlier process are still due")]
+    MemoryOwed,
+}
+
+impl From<WrongState> for Unknown {
+    fn from(state: WrongState) -> Self {
+        // A retry could hide the bug from the simulation.
+        debug_assert!(false, "{state}");
+        Self::failed(format!("internal error: {state}"))
+    }
+}
+
 impl Unknown {
     /// Whether the same attempt may succeed later without a change to the host's setup.
     pub const fn may_pass(&self) -> bool {

@@ -48,7 +48,12 @@ fn sealed_vault_on_another_node_blocks_all_but_a_rollback() {
         let Liveness::Recent { sample, .. } = &mut fixture.host(sealed).liveness else {
             panic!("the host should have a recent sample");
         };
-        Arc::make_mut(sample).remarks.problem = Some(AWAITS_UNSEALING.to_owned());
+        // An older daemon sends only the text.
+        let remarks = &mut Arc::make_mut(sample).remarks;
+        match sealed {
+            2 => remarks.problem = Some(AWAITS_UNSEALING.to_owned()),
+            _ => remarks.awaits_unsealing = Some(true),
+        }
         let (mut plan, node) = (fixture.plan().clone(), fixture.node(2).clone());
         plan.kind = kind;
         plan.overridden.extend(overridden);

@@ -221,7 +221,7 @@ impl World {
         let losses = self.with_data(id, |model| {
             let records = &model.host.data.records;
             if !model.config.uses_vault
-                || !records.carry().is_followed
+                || !records.carry().is_followed()
                 || records.restart().is_some()
             {
                 return Vec::new();

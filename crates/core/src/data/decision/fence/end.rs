@@ -2,57 +2,28 @@
 
 use crate::base::digest::Digest;
 use crate::data::records::{Records, Restart};
+pub use crate::data::values::shut_out::FenceCause as Cause;
 use crate::fleet::observation::Database;
 use crate::fleet::view::Sample;
 
-/// The leader matches this text, because `Remarks` is public and cannot gain a field.
-const KEEPS_OUT: &str = "aegis-updates keeps clients out of this database";
 /// How long `verify` gets to end the fence. It imports the secrets first.
 const CHECK_WAIT_MS: u64 = 45_000;
-const ROLL_BACK: &str = "If this lasts over a minute, run `aegis-updates rollback`";
-
-/// Why a host that has given up still shuts clients out.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Cause {
-    #[error("{KEEPS_OUT}, because their writes could make the loss permanent")]
-    DataMissing,
-    #[error("{KEEPS_OUT}, because a restore is incomplete. {ROLL_BACK}")]
-    RestoreIncomplete,
-    #[error("{KEEPS_OUT}, because its binary is not verified. {ROLL_BACK}")]
-    Unverified,
-    #[error("{KEEPS_OUT} until it responds")]
-    NoResponse,
-    #[error("{KEEPS_OUT} while it repeats the data checks, and then lets them in")]
-    Checking,
-}
 
 impl Cause {
+    /// Reports the fence, and adds its text to the sample's problem.
     pub fn add_to(self, sample: &mut Sample) {
+        let remarks = &mut sample.remarks;
+        let is_under_review = matches!(self, Self::NoResponse | Self::Checking);
+        remarks.fence_cause = Some(self);
+        remarks.is_problem_passing = Some(is_under_review && remarks.problem.is_none());
         let text = match sample.healthy {
-            true => &mut sample.remarks.problem,
-            false => &mut sample.remarks.unhealthy_reason,
+            true => &mut remarks.problem,
+            false => &mut remarks.unhealthy_reason,
         };
         *text = Some(
             text.take()
                 .map_or_else(|| self.to_string(), |it| format!("{it}; {self}")),
         );
-    }
-
-    /// Whether a healthy database's `problem` is only a fence that its host is about to review.
-    pub(crate) fn needs_no_operator(problem: &str) -> bool {
-        [Self::NoResponse, Self::Checking]
-            .iter()
-            .any(|it| it.to_string() == problem)
-    }
-
-    /// Returns the text that `add_to` has added.
-    pub fn find_in(sample: &Sample) -> Option<&str> {
-        let mut texts = sample
-            .remarks
-            .problem
-            .iter()
-            .chain(&sample.remarks.unhealthy_reason);
-        texts.find_map(|text| text.get(text.find(KEEPS_OUT)?..))
     }
 }
 

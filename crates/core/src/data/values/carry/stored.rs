@@ -1,0 +1,58 @@
+//! The stored form of a `Carry`, which all releases share.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::Export;
+use super::state::{Carry, Contents, Debt, Holder};
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Stored {
+    /// Earlier releases watch the restarts of the database only if this is set.
+    is_followed: bool,
+    holder: Option<Holder>,
+    export: Export,
+    is_export_partial: bool,
+    is_import_due: bool,
+    may_have_lost: bool,
+    lost: BTreeSet<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_from_stop: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    keeps_secrets: bool,
+}
+
+impl From<Stored> for Carry {
+    fn from(stored: Stored) -> Self {
+        let contents = Contents {
+            export: stored.export,
+            is_export_partial: stored.is_export_partial,
+            is_from_stop: stored.is_from_stop,
+            keeps_secrets: stored.keeps_secrets,
+            lost: stored.lost,
+        };
+        let debt = Debt::of(stored.may_have_lost, stored.is_import_due);
+        match Self::followed(contents, debt, stored.holder) {
+            Self::Vacant(contents) if !stored.is_followed => Self::Unfollowed(contents),
+            carry => carry,
+        }
+    }
+}
+
+impl From<Carry> for Stored {
+    fn from(carry: Carry) -> Self {
+        Self {
+            is_followed: carry.is_followed(),
+            holder: carry.holder().cloned(),
+            export: carry.export(),
+            is_export_partial: carry.contents().is_export_partial,
+            is_import_due: carry.is_import_due(),
+            may_have_lost: carry.is_in_doubt(),
+            lost: carry.lost().clone(),
+            is_from_stop: carry.is_from_stop(),
+            keeps_secrets: carry.keeps_secrets(),
+        }
+    }
+}
