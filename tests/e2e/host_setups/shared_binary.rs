@@ -83,7 +83,8 @@ fn private_copy_follows_a_wrapper_that_starts_the_database_again() {
 #[ignore = "needs the package and root: cargo xtask lab setups"]
 fn unit_with_two_databases_is_refused() {
     Host::boot().run(
-        r#"unit both "ExecStart=/bin/sh -c '/opt/aegis/aegis-server --port 9090 & /opt/aegis/aegis-server --port 9091'"
+        r#"start() { echo /opt/aegis/aegis-server --port $2 --data-dir /var/lib/aegis/$1 --node-id $1; }
+        unit both "ExecStart=/bin/sh -c '$(start a 9090) & $(start b 9091)'"
         within 20 serves healthy 9090; within 20 serves healthy 9091
         if aegis-updates --yes adopt --set-up --port 9090 2> said; then exit 1; fi
         grep 'both.service runs the databases on ports' said"#,

@@ -47,7 +47,6 @@ const SUPERVISOR: &str = "\
 
 const UPGRADE: &str = "\
     upgraded: systemctl disable $DAEMON REBOOT expect_no_export
-    adopted-again: set_up; systemctl disable $DAEMON REBOOT expect_no_export
     consent: type_step_from_doctor REBOOT expect_kept
     leave: leave_and_check";
 

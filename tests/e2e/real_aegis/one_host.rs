@@ -173,8 +173,8 @@ fn host_setups_unknown_peer_keeps_the_cluster_unarmed() {
         has_joined() { curl -fs localhost:9090/api/v1/cluster/peers | grep -q 9095; }
         within 60 has_joined; kill -KILL $!; exits_with 137 wait $!
         aegis-updates adopt --set-up --yes 2> screen || { cat screen; false; }
-        cat screen; grep -q 9095 screen; status_has observe-only
-        $(grep -o 'aegis-updates node arm[^`]*' screen); exits_with 1 status_has observe-only"#,
+        cat screen; grep -q 9095 screen; status_has Observe-only
+        $(grep -o 'aegis-updates node arm[^`]*' screen); exits_with 1 status_has Observe-only"#,
     );
 }
 

@@ -72,8 +72,13 @@ pub(crate) fn launch_inputs(properties: &Properties, pid: u32, is_direct: bool) 
     }
     // Each line has the form `/etc/default/aegis (ignore_errors=no)`.
     for line in environment_files.lines() {
-        let path = line.rsplit_once(" (").map_or(line, |(path, _)| path);
-        inputs.add_file(Path::new(path));
+        let (path, flags) = line.rsplit_once(" (").unwrap_or((line, ""));
+        let path = Path::new(path);
+        // Start commands may write such a file, and delete it once the database runs.
+        let is_temporary = flags.contains("ignore_errors=yes") && path.starts_with("/run");
+        if !is_temporary || path.exists() {
+            inputs.add_file(path);
+        }
     }
     // A wrapper script is named in `ExecStart=`, or in the command line of a process that is
     // between the main process and the database.
