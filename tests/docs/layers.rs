@@ -65,7 +65,12 @@ fn lower_layers_do_not_import_higher_ones() {
 const DATA_LAYERS: [&[&str]; 5] = [
     &["values"],
     &["records"],
-    &["evidence", "data::replication", "data::routine"],
+    &[
+        "evidence",
+        "data::outage",
+        "data::replication",
+        "data::routine",
+    ],
     &["decision", "data::fence"],
     &["procedure", "data::host"],
 ];

@@ -204,9 +204,6 @@ set_other_value_before_import() {
     file=$(aegis-updates status | grep -o -m 1 '/\S*replaced-secrets.json')
     grep -qF "$earlier" "$file"
     rm "$file"
-    # That write also replaces the evidence that the export was complete.
-    within 20 status_has "axonml lost data"
-    acknowledge_losses
     expect_kept
 }
 

@@ -44,7 +44,12 @@ pub trait ClusterLink: Send + Sync + 'static {
         None
     }
 
-    /// Returns the waits of that plan that a host without a load balancer may skip.
+    /// Returns when the last plan ended, in Unix milliseconds.
+    fn last_plan_end(&self) -> Option<u64> {
+        None
+    }
+
+    /// Returns the waits of the active plan that a host without a load balancer may skip.
     fn optional_waits(&self) -> BTreeSet<BalancerWait> {
         BTreeSet::new()
     }

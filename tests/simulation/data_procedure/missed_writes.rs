@@ -1,5 +1,6 @@
 //! Checks `replication::Watch` against every short history of a database and its listener.
 
+use aegis_updates_core::data::outage::{Outage, SharedReboot};
 use aegis_updates_core::data::replication::{Receivers, Sample, Watch};
 
 const EVENTS: u32 = 9;
@@ -33,5 +34,52 @@ fn every_outage_without_a_listener_is_reported() {
             !(is_reported && has_one_lasted),
             "R10: false alarm in {events:?}"
         );
+    }
+}
+
+/// A daemon samples every second until `daemon_stop`, and again from `BOOT`.
+fn outage_of(database_stop: u64, daemon_stop: u64) -> Outage {
+    match database_stop < daemon_stop {
+        true => Outage::found((database_stop + 1) * 1000, database_stop * 1000),
+        false => Outage::found(BOOT * 1000, daemon_stop * 1000),
+    }
+}
+
+/// This time and all others are in seconds.
+const BOOT: u64 = 100;
+
+#[test]
+fn reboot_raises_an_alarm_only_during_the_plan() {
+    let plan_end = 20;
+    for (database_stop, daemon_stop) in (0..40).flat_map(|a| (0..40).map(move |b| (a, b))) {
+        let is_reported = !outage_of(database_stop, daemon_stop).is_after(plan_end * 1000);
+        let case = format!("the database stops at {database_stop}, the daemon at {daemon_stop}");
+        if database_stop.min(daemon_stop) >= plan_end - 1 {
+            assert!(!is_reported, "R22: false alarm if {case}");
+        } else if database_stop.min(daemon_stop) < plan_end - 3 {
+            assert!(is_reported, "R6: no report if {case}");
+        }
+    }
+}
+
+#[test]
+fn reboot_in_a_plan_raises_no_alarm_if_every_peer_was_down_too() {
+    // The database starts 10 s after the boot, and the daemon stops at 30.
+    for (database_stop, booted, peer_start, is_reported) in [
+        (30, BOOT, Some(BOOT + 10), false),
+        (28, BOOT, Some(BOOT + 9), false),
+        (30, BOOT, None, false),
+        (30, BOOT, Some(BOOT + 1), true),
+        (20, BOOT, Some(BOOT + 10), true),
+        (30, 0, Some(BOOT + 10), true),
+    ] {
+        let reboot = SharedReboot {
+            sampled_unix_ms: 30_000,
+            booted_unix_ms: booted * 1000,
+            database_started_unix_ms: (BOOT + 10) * 1000,
+            first_peer_started_unix_ms: peer_start.map(|it| it * 1000),
+        };
+        let is_shared = outage_of(database_stop, 30).is_shared_with_peers(reboot);
+        assert_eq!(!is_shared, is_reported, "{database_stop} {reboot:?}");
     }
 }

@@ -146,6 +146,11 @@ const MISSED_WRITES: &[Detector] = &[single_run(
     "data_procedure::missed_writes::every_outage_without_a_listener_is_reported",
     &[],
 )];
+const REBOOT_ALARM: &[Detector] = &[single_run(
+    "simulation",
+    "data_procedure::missed_writes::reboot_raises_an_alarm_only_during_the_plan",
+    &[],
+)];
 const UNREAD_FILE: &[Detector] = &[single_run(
     "simulation",
     "data_procedure::shortfalls::rollback_that_would_replace_a_new_unreadable_file_names_it",
@@ -333,6 +338,7 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
     caught_by("missing-data-serves", WITH_DATA),
     caught_by("import-skipped", WITH_DATA),
     caught_by("lapse-unnoticed", MISSED_WRITES),
+    caught_by("reboot-raises-false-alarm", REBOOT_ALARM),
     caught_by("unhealthy-stopped-together", WITH_QUORUM),
     caught_by("database-members-ignored", WITH_QUORUM),
     caught_by("missing-data-lacks-advice", WITH_DATA),

@@ -105,6 +105,13 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
         "let written = self.host.import(export).await?;",
         "let written = if PLANTED { export } else { self.host.import(export).await? };",
     ),
+    // R22: a reboot right after a plan is reported as its loss.
+    patch(
+        "reboot-raises-false-alarm",
+        "crates/core/src/data/evidence/outage.rs",
+        "plan_ended_unix_ms <= self.due_unix_ms",
+        "plan_ended_unix_ms <= self.due_unix_ms && !PLANTED",
+    ),
     // R6: a new listener vouches for the time before its start.
     patch(
         "lapse-unnoticed",

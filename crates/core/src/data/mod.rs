@@ -18,7 +18,7 @@ pub mod records;
 mod values;
 
 pub use self::decision::fence;
-pub use self::evidence::{replication, routine};
+pub use self::evidence::{outage, replication, routine};
 pub use self::procedure::host;
 pub use self::values::{
     carry, copy, fingerprint, layout, other_files, reading, reasons, shut_out, status, task, trial,

@@ -217,6 +217,9 @@ impl Protector {
         let refusal = result.as_ref().err().filter(|why| !why.is_interruption());
         self.memory.import_refusal.send_replace(refusal.cloned());
         let lost = procedure::lost_in_crash(&session.state.records);
+        if lost.iter().any(|it| it.model == vault::VAULT_MODEL) {
+            Box::pin(self.record_secrets_lost()).await;
+        }
         match result {
             Err(why) if lost.is_empty() => Err(why),
             _ => Ok(lost),

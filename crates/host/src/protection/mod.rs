@@ -25,6 +25,7 @@ pub mod preview;
 mod reboot;
 mod rehearsal;
 mod replay;
+pub mod secret_names;
 mod session;
 pub(crate) mod settings;
 pub mod sources;

@@ -8,7 +8,7 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aegis_updates_core::data::carry::{Carry, MemoryState};
+use aegis_updates_core::data::carry::{Activity, Carry, ExportMode, MemoryState};
 use aegis_updates_core::data::unknown::Unknown;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -21,6 +21,8 @@ use super::session::Session;
 use super::state::State;
 use super::stop_unit::Owners;
 use super::volatile;
+use crate::adapter::aegis::Aegis;
+use crate::adapter::aegis::vault::Secrets;
 use crate::helper::file_jobs::Location;
 use crate::installation::install::Install;
 use crate::process::launch::Launch;
@@ -35,6 +37,8 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long applications get to stop. It leaves time for an export within `stop_unit::TIME_LIMIT`.
 const CLIENT_STOP_WAIT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The time between the two exports that show whether clients are changing secrets.
+const QUIET_PERIOD: Duration = Duration::from_millis(500);
 /// How long a process may outlive the stop of its unit before its export counts as outdated.
 const EXIT_WAIT: Duration = Duration::from_secs(15);
 
@@ -65,6 +69,19 @@ pub async fn is_planned(helper: &Helper) -> bool {
         .is_ok_and(|it| it.records.restart().is_some())
 }
 
+/// Describes what an export would lack if it ran now.
+pub async fn find_obstacle(aegis: &Aegis) -> Option<String> {
+    match read_vault(aegis, ExportMode::Probe).await {
+        Ok((_, left)) => Some(format!(
+            "what cannot be exported from the {}",
+            left.first()?
+        )),
+        // The database has no vault.
+        Err(Unknown::NotCountable) => None,
+        Err(why) => Some(format!("the secrets, which cannot be exported: {why}")),
+    }
+}
+
 /// Does nothing unless the database runs, and systemd is about to stop it. After a failure, the
 /// daemon reports the loss as it does after a crash. Blocks briefly.
 pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), Unknown> {
@@ -84,19 +101,35 @@ pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), 
     // An application may change secrets as it stops. systemd stops the database only after it, so this
     // wait does not delay a shutdown. The first export remains if the second fails.
     if has_clients().await {
-        export(catalog, process, &launch).await?;
+        export(catalog, process, &launch, |_| Activity::Busy).await?;
         while Instant::now() < deadline && has_clients().await {
             sleep(POLL_INTERVAL).await;
         }
+        if Instant::now() >= deadline {
+            return export(catalog, process, &launch, |_| Activity::Busy)
+                .await
+                .map(drop);
+        }
     }
-    export(catalog, process, &launch).await
+    let first = export(catalog, process, &launch, |_| Activity::Quiet).await?;
+    if first.0.is_empty() {
+        return Ok(());
+    }
+    sleep(QUIET_PERIOD).await;
+    let compare = |second: &Secrets| match first.0 == second.0 {
+        true => Activity::Quiet,
+        false => Activity::Busy,
+    };
+    export(catalog, process, &launch, compare).await.map(drop)
 }
 
+/// Returns the secrets that it has read. `activity` judges the clients by them.
 async fn export(
     catalog: &Catalog,
     process: ProcessIdentity,
     launch: &Launch,
-) -> Result<(), Unknown> {
+    activity: impl FnOnce(&Secrets) -> Activity,
+) -> Result<Secrets, Unknown> {
     let Catalog {
         adapter,
         data_dir,
@@ -127,12 +160,13 @@ async fn export(
     };
     carry.note_unplanned_exit(memory, None, &adapter.models_in_memory());
     let mode = carry.export_mode();
-    let vault = match aegis.keeps_secrets(launch, directory.as_deref()).await {
+    let vault: (Secrets, _) = match aegis.keeps_secrets(launch, directory.as_deref()).await {
         true => Default::default(),
         false => read_vault(aegis, mode).await?,
     };
+    let secrets = Secrets(vault.0.0.clone());
     let (carried, exported) = carried.renew(aegis, vault, mode, &carry).await?;
-    carry.record_stop_export(&exported, memory);
+    carry.record_stop_export(&exported, memory, activity(&secrets))?;
     if directory.is_none()
         && let Ok(Some(models)) = timeout(COUNT_TIMEOUT, volatile::models(adapter, launch)).await
     {
@@ -141,10 +175,8 @@ async fn export(
     if !process.is_running() {
         return Err(has_exited());
     }
-    Ok(json_file::write(
-        &path(helper),
-        &Stopped { carry, carried },
-    )?)
+    json_file::write(&path(helper), &Stopped { carry, carried })?;
+    Ok(secrets)
 }
 
 pub(super) async fn discard(helper: &Helper) -> Result<(), Unknown> {

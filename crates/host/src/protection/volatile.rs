@@ -33,6 +33,8 @@ pub(super) struct Watch {
     next_count: Option<Instant>,
     /// `Aegis::totals` at the last count.
     totals: Option<[u64; 5]>,
+    /// The time of the vault's files when its names were last recorded.
+    named_unix_ms: Option<u64>,
 }
 
 /// Returns the models that have records, for a database without a data directory.
@@ -94,6 +96,12 @@ impl Protector {
             let written = session
                 .location()
                 .and_then(|it| vault_written_in(&it.path).ok());
+            drop(session);
+            if let Some(written) = written.filter(|it| *it != watch.named_unix_ms)
+                && self.record_secret_names().await
+            {
+                watch.named_unix_ms = written;
+            }
             return Ok(carry.export().is_empty() && written.is_some_and(|it| carry.has_changed(it)));
         };
         drop(session);
@@ -115,9 +123,14 @@ impl Protector {
         // A successor would have responded with nothing.
         let is_same = running_holder(carry).is_some_and(|it| running_holder(current) == Some(it));
         if let Some(models) = models.filter(|_| is_same) {
+            let has_secrets = !models.is_disjoint(&self.adapter.models_in_memory());
             current.record_volatile(models)?;
             session.persist().await?;
+            drop(session);
             watch.totals = totals;
+            if has_secrets {
+                self.record_secret_names().await;
+            }
         }
         Ok(false)
     }

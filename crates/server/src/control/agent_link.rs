@@ -85,6 +85,11 @@ impl ClusterLink for AgentLink {
         ActivePlan::of(state.active_plan_of(&self.node)?, &self.node)
     }
 
+    fn last_plan_end(&self) -> Option<u64> {
+        let state = self.member_service.replica().state();
+        state.plans.values().filter_map(|it| it.ended_wall_ms).max()
+    }
+
     fn optional_waits(&self) -> BTreeSet<BalancerWait> {
         let state = self.member_service.replica().state();
         let plan = state.active_plan_of(&self.node);

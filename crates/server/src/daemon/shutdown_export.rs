@@ -65,7 +65,12 @@ pub async fn run(path: &Path) -> anyhow::Result<()> {
 }
 
 /// Returns `None` for a database that is not Aegis, is not running, or has no daemon yet to cover it.
-pub(super) async fn check(config: &Config, path: &Path, pid: Option<u32>) -> Option<Finding> {
+pub(super) async fn check(
+    config: &Config,
+    path: &Path,
+    pid: Option<u32>,
+    has_login_failed: bool,
+) -> Option<Finding> {
     let (adapter, launch, database) = (
         host::adapter(config).ok()?,
         Launch::from_pid(pid?)?,
@@ -90,7 +95,13 @@ pub(super) async fn check(config: &Config, path: &Path, pid: Option<u32>) -> Opt
     } else if database.carry_secrets == Some(false) {
         empties("`database.carry_secrets` forbids an export")
     } else if database.exports_at_shutdown() && stop_unit::exists(config.node.name.as_str()) {
-        None
+        // A second attempt would bring the account closer to a lockout.
+        if has_login_failed {
+            empties("The export cannot log in; fix the login first")
+        } else {
+            let obstacle = stop_export::find_obstacle(adapter.as_aegis().ok()?).await;
+            obstacle.map(|it| format!("a reboot or `systemctl restart` loses {it}"))
+        }
     } else {
         match DaemonUnit::for_config(path).map(|it| it.name()) {
             None => empties("The daemon is not a systemd service, so drain the node first"),

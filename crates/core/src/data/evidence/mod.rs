@@ -25,6 +25,7 @@
 pub(super) mod facts;
 mod file_risks;
 mod forecast;
+pub mod outage;
 mod questions;
 pub mod replication;
 mod restore_cost;

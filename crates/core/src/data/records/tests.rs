@@ -106,7 +106,8 @@ fn earlier_attempts_restore_does_not_get_the_backup_deleted() {
 /// The simulation keeps its records in memory, so it would not notice a state that storing changes.
 #[test]
 fn every_state_within_six_transitions_survives_storing() {
-    let transitions: [fn(&mut Records) -> Result<(), WrongState>; 9] = [
+    type Transition = fn(&mut Records) -> Result<(), WrongState>;
+    let transitions: [Transition; 9] = [
         |it| {
             decide(it, Start::default());
             Ok(())

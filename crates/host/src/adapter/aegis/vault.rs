@@ -176,7 +176,7 @@ impl Aegis {
         Ok(values)
     }
 
-    async fn list_secrets(&self) -> Result<Vec<String>, Unknown> {
+    pub(crate) async fn list_secrets(&self) -> Result<Vec<String>, Unknown> {
         let list = self.call(Method::GET, SECRETS_PATH, None).await?;
         Vec::deserialize(&list["keys"])
             .map_err(|_| bad_response("the vault does not list its secrets".to_owned()))

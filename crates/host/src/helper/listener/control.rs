@@ -175,6 +175,11 @@ impl Control {
         lease.modified().ok()
     }
 
+    pub(crate) fn last_renewal_unix_ms(&self) -> Option<u64> {
+        let since_epoch = self.last_renewal()?.duration_since(SystemTime::UNIX_EPOCH);
+        since_epoch.ok()?.as_millis().try_into().ok()
+    }
+
     /// Whether the daemon has allowed the replay.
     pub(crate) fn is_released(&self) -> bool {
         self.directory.join("release").exists()

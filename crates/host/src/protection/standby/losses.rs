@@ -7,10 +7,12 @@
 //! | The daemon was paused while no listener ran | The same | The next pass |
 //! | The listener has finished a replay | The notes and losses of its report are added | `collect_report`, if there is a loss |
 //! | New notes only describe an outage, and no node replicates | They are withdrawn | Nothing: they were not saved yet |
+//! | An outage came after the plan, or every peer shared it | `reboots` withdraws its note and loss | The same pass |
 //! | A loss has reached the ledger | It is removed | `confirm_losses_reported` |
 //!
 //! Each pass of `watch_replication` saves whatever is still unsaved.
 
+use aegis_updates_core::data::outage::Outage;
 use aegis_updates_core::data::replication::{Note, Receivers, Report, Sample};
 use aegis_updates_core::data::status::LostData;
 use aegis_updates_core::data::unknown::Unknown;
@@ -22,6 +24,7 @@ use crate::process::tcp::{self, StateFlags};
 use crate::protection::Protector;
 use crate::storage::files::run_blocking;
 use crate::system::boot_clock;
+use crate::system::wall_clock::unix_ms;
 
 const NOTES_MAX: usize = 16;
 
@@ -57,6 +60,7 @@ impl Protector {
     pub async fn confirm_losses_reported(&self, losses: &[LostData]) -> Result<(), Unknown> {
         let mut record = self.lock_record().await?;
         record.unreported.retain(|loss| !losses.contains(loss));
+        record.outage = None;
         record.save().await
     }
 }
@@ -90,7 +94,13 @@ impl RecordGuard<'_> {
             unanswered_ms: *self.protector.memory.unanswered_ms.borrow(),
         };
         let note = self.outage_detector.observe(sample);
+        let (now, had_loss) = (unix_ms(), !self.unreported.is_empty());
+        let is_down = note == Some(Note::Down);
+        let last_sample = self.cache.sample_unix_ms.replace(now);
         self.note_unless_unreplicated(Vec::from_iter(note)).await;
+        if is_down && !had_loss && !self.unreported.is_empty() {
+            self.outage = last_sample.map(|last| Outage::found(now, last));
+        }
     }
 
     /// Records `notes`, unless they only describe an outage and no node replicates its writes.
@@ -120,6 +130,9 @@ impl RecordGuard<'_> {
                 self.notes.push(note.to_string());
             }
             let loss = note.loss(self.accepts_loss);
+            if loss.is_some() && note != Note::Down {
+                self.outage = None;
+            }
             let loss = loss.filter(|it| it.records.is_some() || !self.unreported.contains(it));
             self.unreported.extend(loss);
         }

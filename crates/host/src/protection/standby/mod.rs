@@ -32,6 +32,7 @@
 //! may have been missed, and `record` keeps those losses after the watch has ended.
 
 mod losses;
+mod reboots;
 mod record;
 #[cfg(test)]
 mod released_files;
@@ -146,10 +147,11 @@ impl Protector {
         // - Reports wait, because one could pause a plan that `defers_reports`.
         let (plan, is_known) = (self.link.active_plan(), self.link.applied().is_some());
         record.observe_until_over(is_known && plan.is_none()).await;
+        let is_under_review = Box::pin(record.review_outage()).await;
         let maintained = record.maintain(plan).await;
         let saved = record.save().await;
         let may_report = is_known && plan.is_none_or(|plan| !plan.defers_reports);
-        if may_report && !record.unreported.is_empty() {
+        if may_report && !is_under_review && !record.unreported.is_empty() {
             // A failure, such as a full disk, must not hide a loss. The next pass tries again.
             return Ok(record.unreported.clone());
         }

@@ -12,6 +12,7 @@
 use std::ops::{Deref, DerefMut};
 
 use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::data::outage::Outage;
 use aegis_updates_core::data::replication::{Note, Report, Watch};
 use aegis_updates_core::data::status::LostData;
 use aegis_updates_core::data::unknown::Unknown;
@@ -47,6 +48,9 @@ pub struct Record {
     pub notes: Vec<String>,
     /// The possible losses that have not reached the ledger.
     pub unreported: Vec<LostData>,
+    /// The first outage behind such a loss, as long as nothing else has caused one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) outage: Option<Outage>,
 }
 
 /// The record in memory, which stays usable on a full disk.
@@ -59,6 +63,9 @@ pub struct Cache {
     pub(super) checked_plan: Option<PlanId>,
     /// When a missing listener was last started again.
     pub(super) listener_respawned_at: Option<Instant>,
+    /// When the last sample was taken, and when an earlier daemon took its last one.
+    pub(super) sample_unix_ms: Option<u64>,
+    pub(super) earlier_sample_unix_ms: Option<u64>,
     /// The last pass found that the plan had ended, and that every stored write was delivered.
     pub(super) was_over: bool,
     /// The listener's report as it was last added to the record, until that report is cleared.
@@ -107,6 +114,9 @@ impl Protector {
         if may_hide_loss {
             record.unreported.extend(Note::Interrupted.loss(false));
         }
+        // Each pass renews the lease. An outage in a planned restart is always the plan's.
+        let renewed = self.control().last_renewal_unix_ms();
+        let sample_unix_ms = renewed.filter(|_| state.restart_coverage.is_none());
         // A planned restart implies a watch and a listener, so its coverage overrides the record's. The
         // record may be damaged, or missing because an earlier release kept none.
         if state.restart_coverage.is_some() {
@@ -115,6 +125,8 @@ impl Protector {
         Ok(Cache {
             record,
             stored,
+            sample_unix_ms,
+            earlier_sample_unix_ms: sample_unix_ms,
             ..Cache::default()
         })
     }
@@ -125,6 +137,7 @@ impl RecordGuard<'_> {
     pub(super) fn end_watch(&mut self) {
         let ended = std::mem::take(&mut self.cache.record);
         self.unreported = ended.unreported;
+        self.outage = ended.outage;
     }
 
     /// Writes the record if it has changed. An empty record has no file.

@@ -25,6 +25,8 @@ use aegis_updates_host::process::proc;
 use aegis_updates_host::storage::files;
 use futures_util::future::{BoxFuture, join_all};
 
+use aegis_updates_host::protection::secret_names;
+
 use self::database::{
     check_kill_timeout, check_manager_supported, check_probes, check_process_manager,
     check_programs,
@@ -113,8 +115,11 @@ pub async fn run_checks(config: &Config, path: &Path, start_command: &str) -> Ve
             config.database.credentials_file.is_some()
         }
     };
+    let mut has_login_failed = false;
     if can_test_login && config.database.adapter == Adapter::Aegis {
-        report("login", login::check(config, path).await);
+        let problem = login::check(config, path).await;
+        has_login_failed = problem.is_some();
+        report("login", problem);
     }
     let helper = super::data_helper::helper(config, path);
     if let Some(problem) = aegis_updates_host::protection::remaining_export(&helper).await {
@@ -188,7 +193,14 @@ pub async fn run_checks(config: &Config, path: &Path, start_command: &str) -> Ve
             is_warning: false,
         });
     }
-    findings.extend(super::shutdown_export::check(config, path, pid).await);
+    findings.extend(super::shutdown_export::check(config, path, pid, has_login_failed).await);
+    if let Some(problem) = secret_names::describe_lost(&helper).await {
+        findings.push(Finding {
+            name: "lost secrets".to_owned(),
+            problem: Some(problem),
+            is_warning: true,
+        });
+    }
     findings
 }
 

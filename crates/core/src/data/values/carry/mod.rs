@@ -64,6 +64,15 @@ pub enum ExportMode {
     Merge,
 }
 
+/// What clients were doing to the secrets at the export before a stop. The database still serves
+/// them for a moment after it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Activity {
+    Quiet,
+    /// They were changing secrets, or an application had yet to stop.
+    Busy,
+}
+
 /// What an export holds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Export {

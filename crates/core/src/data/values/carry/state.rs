@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::stored::Stored;
-use super::{Export, ExportMode, MemoryState, Run};
+use super::{Activity, Export, ExportMode, MemoryState, Run};
 use crate::data::values::fence::Fence;
 
 /// Who has the database's memory, and what the next process must still get.
@@ -57,6 +57,9 @@ pub struct Holder {
     /// The models in which a process without a data directory was last seen to have records.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) volatile: BTreeSet<String>,
+    /// Set if it was exported as systemd stopped it. Earlier releases do not record this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) at_stop: Option<Activity>,
 }
 
 impl Default for Carry {

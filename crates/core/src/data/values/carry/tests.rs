@@ -24,14 +24,42 @@ fn exported(secrets: u64) -> Exported {
 }
 
 #[test]
-fn export_at_a_stop_may_be_incomplete_after_any_later_write() {
-    for (written_ms, is_in_doubt) in [(10, false), (11, true), (25, true)] {
+fn export_at_a_stop_is_in_doubt_only_with_a_sign_of_a_later_change() {
+    use Activity::{Busy, Quiet};
+    // The next process starts at 20.
+    for (activity, at_export, afterwards, is_in_doubt) in [
+        (Quiet, Some(10), Some(10), false),
+        (Busy, Some(10), Some(10), false),
+        (Quiet, Some(10), Some(11), true),
+        (Quiet, Some(10), None, true),
+        (Quiet, Some(10), Some(25), false),
+        (Busy, Some(10), Some(25), true),
+        (Quiet, None, None, false),
+        (Busy, None, None, true),
+    ] {
         let mut carry = Carry::default();
-        carry.record_stop_export(&exported(1), memory(1, Some(10)));
-        carry.note_exit(memory(20, Some(written_ms)), None);
+        carry
+            .record_stop_export(&exported(1), memory(1, at_export), activity)
+            .unwrap();
+        carry.note_exit(memory(20, afterwards), None);
         assert!(carry.is_import_due());
-        assert_eq!(carry.is_in_doubt(), is_in_doubt);
+        assert_eq!(
+            carry.is_in_doubt(),
+            is_in_doubt,
+            "{activity:?} {at_export:?} {afterwards:?}"
+        );
     }
+}
+
+#[test]
+fn earlier_export_is_in_doubt_after_a_write_of_the_next_process() {
+    let mut carry = Carry::default();
+    carry
+        .record_stop_export(&exported(1), memory(1, Some(10)), Activity::Quiet)
+        .unwrap();
+    carry.record_export(&exported(1), memory(1, Some(10)), None);
+    carry.note_exit(memory(20, Some(25)), None);
+    assert!(carry.is_in_doubt());
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::state::{Carry, Contents, Debt, Holder};
-use super::{Export, Exported, MemoryState};
+use super::{Activity, Export, Exported, MemoryState};
 use crate::data::values::fence::{Fence, is_unbroken};
 use crate::data::values::unknown::WrongState;
 
@@ -38,6 +38,7 @@ impl Carry {
                 written_unix_ms: memory.written_since_start_of(run),
                 fence,
                 volatile: same.map(|it| it.volatile.clone()).unwrap_or_default(),
+                at_stop: None,
             }
         });
         self.enter(self.debt(), holder);
@@ -67,9 +68,17 @@ impl Carry {
     }
 
     /// Like `record_export`, as systemd stops the holder.
-    pub fn record_stop_export(&mut self, exported: &Exported, memory: MemoryState) {
+    pub fn record_stop_export(
+        &mut self,
+        exported: &Exported,
+        memory: MemoryState,
+        activity: Activity,
+    ) -> Result<(), WrongState> {
+        memory.run.ok_or(WrongState::NoHolder)?;
         self.record_export(exported, memory, None);
         self.contents_mut().is_from_stop = true;
+        self.holder_mut()?.at_stop = Some(activity);
+        Ok(())
     }
 
     /// Continues from the carry that an export at a stop has left, and keeps the unreported losses.
@@ -95,8 +104,16 @@ impl Carry {
         memory: MemoryState,
         fence: Option<&Fence>,
     ) -> bool {
+        // The files' time is missing without a data directory, and the next process can replace it.
+        let lacks_file_time = holder.written_unix_ms.is_none() || memory.is_in_use();
         if self.export().secrets > 0 {
-            !self.is_export_current(memory) && !is_unbroken(holder.fence.as_ref(), fence)
+            match holder.at_stop.filter(|_| lacks_file_time) {
+                Some(Activity::Busy) => true,
+                Some(Activity::Quiet) => self.contents().is_export_partial,
+                None => {
+                    !self.is_export_current(memory) && !is_unbroken(holder.fence.as_ref(), fence)
+                }
+            }
         } else if memory.is_in_use() {
             // The next process has already replaced the evidence.
             holder.written_unix_ms.is_some()

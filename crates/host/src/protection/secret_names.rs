@@ -1,0 +1,103 @@
+//! Remembers the names of the secrets, so that `doctor` can list those that a restart has lost. Only
+//! the daemon's user can read them, and they never reach the cluster.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use aegis_updates_core::data::unknown::Unknown;
+use serde::{Deserialize, Serialize};
+
+use super::launcher::Helper;
+use super::{Protector, carried};
+use crate::storage::files::run_blocking;
+use crate::storage::json_file;
+
+const FILE: &str = "secret-names.json";
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Names {
+    /// What the vault last listed.
+    held: BTreeSet<String>,
+    /// What it held before a reported loss, and has not held since.
+    lost: BTreeSet<String>,
+}
+
+impl Names {
+    fn record_listing(&mut self, held: BTreeSet<String>) {
+        self.lost.retain(|name| !held.contains(name));
+        self.held = held;
+    }
+
+    fn record_loss(&mut self) {
+        self.lost.append(&mut self.held);
+    }
+}
+
+fn path(helper: &Helper) -> PathBuf {
+    helper.directory.join(FILE)
+}
+
+async fn update(helper: &Helper, change: impl FnOnce(&mut Names)) -> Result<(), Unknown> {
+    let path = path(helper);
+    let before: Names = carried::read(&path).await?.unwrap_or_default();
+    let mut after = before.clone();
+    change(&mut after);
+    if after == before {
+        return Ok(());
+    }
+    Ok(run_blocking(move || json_file::write(&path, &after)).await?)
+}
+
+/// Names the lost secrets that have not been entered again.
+pub async fn describe_lost(helper: &Helper) -> Option<String> {
+    let path = path(helper);
+    let Names { lost, .. } = carried::read(&path).await.ok()??;
+    (!lost.is_empty()).then(|| {
+        format!(
+            "the vault held {lost:?} before a restart, and lacks them now. Enter them again, or delete {} if you no longer need them",
+            path.display()
+        )
+    })
+}
+
+impl Protector {
+    /// Returns whether the names are recorded. They only improve a report, so a failure is no error.
+    pub(super) async fn record_secret_names(&self) -> bool {
+        let recorded = async {
+            let held = self.adapter.as_aegis()?.list_secrets().await?;
+            update(&self.helper, |it| {
+                it.record_listing(BTreeSet::from_iter(held))
+            })
+            .await
+        };
+        !self.carries_secrets || !recorded.await.is_err_and(|why| why.is_interruption())
+    }
+
+    /// Marks all names as lost. The next listing takes back those that the vault still has.
+    pub(super) async fn record_secrets_lost(&self) {
+        if let Err(why) = update(&self.helper, Names::record_loss).await {
+            tracing::warn!(%why, "cannot record the names of the lost secrets");
+        }
+        self.record_secret_names().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_names_that_a_loss_removed_stay_listed() {
+        let set = |names: &str| BTreeSet::from_iter(names.split(' ').map(str::to_owned));
+        let mut names = Names::default();
+        names.record_listing(set("deleted imported lost reentered"));
+        names.record_listing(set("imported lost reentered"));
+        for _ in 0..2 {
+            names.record_loss();
+            names.record_listing(set("imported"));
+        }
+        assert_eq!(names.lost, set("lost reentered"));
+        names.record_listing(set("imported reentered"));
+        assert_eq!(names.lost, set("lost"));
+    }
+}

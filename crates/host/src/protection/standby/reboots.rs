@@ -1,0 +1,91 @@
+//! Withdraws the possible loss of an outage that turns out to be no gap in a plan's protection.
+//! `data::outage` in the core decides.
+
+use aegis_updates_core::data::outage::SharedReboot;
+use aegis_updates_core::data::replication::Note;
+
+use super::record::RecordGuard;
+use crate::process::{ProcessIdentity, proc};
+use crate::protection::carry::run_of;
+use crate::protection::peers::resolve_one;
+use crate::protection::sources::is_local;
+use crate::storage::files::run_blocking;
+use crate::system::wall_clock::unix_ms;
+
+/// How long after a reboot the report waits for the database and the cluster's state.
+const SETTLE_MS: u64 = 15_000;
+
+fn started_unix_ms(pid: u32) -> Option<u64> {
+    Some(run_of(ProcessIdentity::from_pid(pid)?)?.started_unix_ms)
+}
+
+/// A container keeps the kernel's boot time, so this takes the start of the init process.
+fn booted_unix_ms() -> Option<u64> {
+    started_unix_ms(1)
+}
+
+/// Returns when the process on a port has started. The outer `None` is unknown, and the inner one
+/// a closed port.
+async fn server_started_unix_ms(port: u16) -> Option<Option<u64>> {
+    let listening = run_blocking(move || proc::listening(port)).await.ok()?;
+    match listening.sockets {
+        0 => Some(None),
+        _ => started_unix_ms(listening.pid?).map(Some),
+    }
+}
+
+impl RecordGuard<'_> {
+    /// Returns whether the outage may yet be withdrawn, so that its report should wait.
+    pub(super) async fn review_outage(&mut self) -> bool {
+        let Some(outage) = self.outage else {
+            return false;
+        };
+        let link = &self.protector.link;
+        let ended = link
+            .last_plan_end()
+            .filter(|_| link.active_plan().is_none());
+        let is_excused = ended.is_some_and(|it| outage.is_after(it))
+            || self
+                .shared_reboot()
+                .await
+                .is_some_and(|it| outage.is_shared_with_peers(it));
+        if !is_excused {
+            let reboot = self.last_reboot();
+            return reboot.is_some_and(|(_, booted)| unix_ms().abs_diff(booted) < SETTLE_MS);
+        }
+        tracing::info!("the outage came after the plan, or while every peer was down too");
+        let (note, loss) = (Note::Down.to_string(), Note::Down.loss(false));
+        self.notes.retain(|it| *it != note);
+        self.unreported.retain(|it| Some(it) != loss.as_ref());
+        self.outage = None;
+        false
+    }
+
+    /// Returns the times of an earlier daemon's last sample, and of a boot since then.
+    fn last_reboot(&self) -> Option<(u64, u64)> {
+        let times = self.cache.earlier_sample_unix_ms.zip(booted_unix_ms());
+        times.filter(|(sampled, booted)| sampled < booted)
+    }
+
+    /// Returns `None` unless the database runs again, and every peer is on this host.
+    async fn shared_reboot(&self) -> Option<SharedReboot> {
+        let (sampled_unix_ms, booted_unix_ms) = self.last_reboot()?;
+        let listener = &self.coverage.as_ref()?.listener;
+        let peers = self.protector.link.peers();
+        if peers.is_empty() || !listener.peers.iter().copied().all(is_local) {
+            return None;
+        }
+        let database_started_unix_ms = server_started_unix_ms(listener.database.port()).await??;
+        let mut starts = Vec::new();
+        for peer in peers {
+            let port = resolve_one(&peer.address).await.ok()?.port();
+            starts.extend(server_started_unix_ms(port).await?);
+        }
+        Some(SharedReboot {
+            sampled_unix_ms,
+            booted_unix_ms,
+            database_started_unix_ms,
+            first_peer_started_unix_ms: starts.into_iter().min(),
+        })
+    }
+}
