@@ -119,9 +119,9 @@ start_unsaved() {
 save_list() { if uses_pm2; then as_aegis 'pm2 save' > /dev/null; fi; }
 
 upgrade_and() { # RESTART
-    if [ -s departure.log ]; then follow_remaining_steps; fi
     { cat "/releases/$NEW"; echo "$EPOCHREALTIME"; } > own-build
     install own-build "$SHARED"
+    if [ -s departure.log ]; then follow_remaining_steps; fi
     "$1"
     within 30 all_up
     # A failed plan may have moved any one node to its private copy.

@@ -83,17 +83,21 @@ pub async fn run(
             // If PM2 is not running or its list cannot be edited, it may still name the copy.
             let loaded = saved_entry::restore(&app, install).await.ok();
             let names_copy = !loaded.as_ref().is_some_and(|it| it.starts_shared(install));
-            let command = Box::new(Recreation::for_upgrade(app, ecosystem, install).await);
+            let mut command = Box::new(Recreation::for_upgrade(app, ecosystem, install).await);
+            // The file's path can lead through a link that the operator moves to each release.
+            let declared = command.script().filter(|it| install.is_shared(it));
+            let target = declared.unwrap_or(shared).to_owned();
             if can_use_shared && !private_link::exists(install) {
-                // The file's path can lead through a link that the operator moves to each release.
-                let declared = command.script().filter(|it| install.is_shared(it));
-                private_link::create(&own, declared.unwrap_or(shared))?;
+                private_link::create(&own, &target)?;
             }
             if private_link::exists(install) {
                 let has_long_timeout = loaded.is_some_and(|it| it.has_overwritten_timeout());
                 steps.extend(has_long_timeout.then_some(Step::ResetKillTimeout(command)));
                 steps.push(Step::KeepLink);
                 return Ok(steps);
+            }
+            if !is_equal && let Ok(digest) = DigestCache::default().hash_path(shared) {
+                command.require_upgrade(target, digest);
             }
             let shared = shared.into();
             Vec::from_iter(names_copy.then_some(Step::RecreateApplication { command, shared }))
