@@ -26,13 +26,13 @@ pub async fn await_restarts() -> Exit {
     if !is_any_restarting().await {
         return Exit::Reached;
     }
-    note!("Waiting for a plan to finish restarting a database on this host.");
+    note!("Waiting up to two minutes, because a plan may be restarting a database on this host.");
     let deadline = Instant::now() + RESTART_WAIT;
     while is_any_restarting().await {
         if Instant::now() > deadline {
             return fail(
                 Exit::Refused,
-                "the restart has not finished, so the removal interrupts it",
+                "a restart has not finished or a daemon does not respond; the removal continues",
             );
         }
         sleep(POLL_INTERVAL).await;

@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_api::client::{Client, Endpoint, Settings};
+use aegis_updates_api::client::{Client, Endpoint, Error as ClientError, Settings};
 use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::member::Consistency;
 use aegis_updates_api::node_ref::NodeRef;
@@ -58,23 +58,34 @@ pub(super) async fn other_nodes(config: &Config) -> Option<Vec<Node>> {
     Some(nodes)
 }
 
-/// Whether the local daemon reports that a plan is restarting its database, or is about to.
+/// Whether a plan may be restarting the local database, or is about to. A running daemon that does
+/// not respond counts, because a restart's data copy can be what slows it down.
 pub async fn is_restarting(config: &Config) -> bool {
     let Some(client) = local_client(config, Some(Consistency::Local)) else {
         return false;
+    };
+    let is_unanswered = |error: &ClientError| {
+        matches!(
+            error,
+            ClientError::Unreachable { .. } | ClientError::OutcomeUnknown { .. }
+        )
     };
     let is_in_restart = |node: &PlanNode| {
         let is_started = |step| !matches!(step, Step::Staging | Step::Rejoining | Step::Soaking);
         node.node == config.node.name && node.step.is_some_and(is_started)
     };
-    let Ok(cluster) = client.cluster().await else {
-        return false;
+    let cluster = match client.cluster().await {
+        Ok(cluster) => cluster,
+        Err(error) => return is_unanswered(&error),
     };
     for id in &cluster.live_plans {
-        if let Ok(PlanResponse { plan, .. }) = client.plan(id).await
-            && plan.kind != Kind::Drain
-            && plan.nodes.iter().any(is_in_restart)
-        {
+        let may_restart = match client.plan(id).await {
+            Ok(PlanResponse { plan, .. }) => {
+                plan.kind != Kind::Drain && plan.nodes.iter().any(is_in_restart)
+            }
+            Err(error) => is_unanswered(&error),
+        };
+        if may_restart {
             return true;
         }
     }
@@ -216,7 +227,21 @@ pub(super) fn check_port(
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::net::UnixListener;
+
     use super::*;
+    use crate::config::example::EXAMPLE;
+    use crate::config::load::parse;
+
+    #[tokio::test]
+    async fn daemon_that_does_not_respond_may_be_restarting() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut config = parse(EXAMPLE, "config.toml", Vec::new()).unwrap();
+        config.node.control_socket = directory.path().join("control.sock");
+        assert!(!is_restarting(&config).await);
+        let _listener = UnixListener::bind(&config.node.control_socket).unwrap();
+        assert!(is_restarting(&config).await);
+    }
 
     #[test]
     fn stopped_daemon_is_a_warning_and_hides_no_failure() {
