@@ -88,7 +88,6 @@ impl UpdateOrchestrator {
         let digest = digest
             .map_err(|why| Error::new("unusable_file", format!("{}: {why}", file.display())))?;
         let client = self.client()?;
-        // This also selects a member that responds, for an upload that has no timeout.
         body.nodes = Some(NodeRef::names(nodes::resolve(&client, &nodes).await?));
         let artifact = client
             .upload_artifact(&digest, &UploadQuery { version: None }, file)

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use aegis_updates_api::client::{Client, Endpoint, Error, Settings};
+use aegis_updates_api::client::{Client, Endpoint, Error, Settings, UploadQuery};
 use aegis_updates_api::problem::Problem;
+use aegis_updates_api::releases::Artifact;
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_server::http::transport::listen::serve_tcp;
 use aegis_updates_testbed::support::paced_clock::pace_clock;
-use axum::http::StatusCode;
+use axum::http::{Method, StatusCode};
 use axum::{Json, Router};
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -145,4 +146,86 @@ async fn frozen_endpoint_leaves_time_for_the_others() {
     assert_eq!(caller.principal, "second");
     stop.cancel();
     server_task.await.expect("the server task stops");
+}
+
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Uploads a file to one stub for each entry. `None` accepts connections but never responds.
+async fn upload_to(stubs: Vec<Option<Router>>) -> Result<Artifact, Error> {
+    let stop = CancellationToken::new();
+    let (mut endpoints, mut frozen) = (Vec::new(), Vec::new());
+    for stub in stubs {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        endpoints.push(Endpoint::Url(format!("http://{address}")));
+        match stub {
+            Some(router) => {
+                tokio::spawn(serve_tcp(listener, None, router, stop.clone()));
+            }
+            None => frozen.push(listener),
+        }
+    }
+    let client = Client::new(Settings {
+        endpoints,
+        timeout: UPLOAD_TIMEOUT,
+        ..Settings::default()
+    })
+    .unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), "a release").unwrap();
+    let query = UploadQuery { version: None };
+    let outcome = client.upload_artifact("digest", &query, file.path()).await;
+    stop.cancel();
+    drop(frozen);
+    outcome
+}
+
+/// Returns a stub that accepts an upload after `delay`, and responds to other requests at once.
+fn accepting_stub(delay: Duration) -> Router {
+    Router::new().fallback(move |method: Method, _body: String| async move {
+        if method == Method::PUT {
+            sleep(delay).await;
+        }
+        Json(json!({ "binary_url": "upload://stub", "sha256": "a".repeat(64) }))
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn upload_fails_over_from_a_frozen_member() {
+    pace_clock();
+    let stubs = vec![None, Some(accepting_stub(Duration::ZERO))];
+    assert_eq!(upload_to(stubs).await.unwrap().binary_url, "upload://stub");
+}
+
+#[tokio::test(start_paused = true)]
+async fn upload_to_a_frozen_member_ends_at_the_timeout() {
+    pace_clock();
+    let started = tokio::time::Instant::now();
+    let error = upload_to(vec![None]).await.unwrap_err();
+    assert!(error.to_string().contains("made no progress"), "{error}");
+    assert!(started.elapsed() < UPLOAD_TIMEOUT * 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn upload_outlasts_the_timeout_while_its_member_responds() {
+    pace_clock();
+    let stubs = vec![Some(accepting_stub(UPLOAD_TIMEOUT * 2))];
+    assert_eq!(upload_to(stubs).await.unwrap().binary_url, "upload://stub");
+}
+
+#[tokio::test(start_paused = true)]
+async fn upload_reports_a_response_instead_of_a_later_timeout() {
+    pace_clock();
+    let leaderless = Router::new().fallback(|_body: String| async {
+        let problem = Problem {
+            success: false,
+            error: "error from the stub server".to_owned(),
+            code: "quorum_lost".to_owned(),
+            details: json!({}),
+            remedy: String::new(),
+        };
+        (StatusCode::SERVICE_UNAVAILABLE, Json(problem))
+    });
+    let error = upload_to(vec![Some(leaderless), None]).await.unwrap_err();
+    assert_eq!(error_code(&error), "quorum_lost", "{error}");
 }

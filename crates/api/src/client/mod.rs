@@ -11,8 +11,9 @@ mod query;
 mod request;
 mod routes;
 mod transport;
+mod upload;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -24,7 +25,6 @@ use reqwest::{Method, Response};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
-use tokio_util::io::ReaderStream;
 
 pub use self::error_response::ErrorResponse;
 use self::error_response::read_error_response;
@@ -45,8 +45,6 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the client remembers that there was no leader. After this, an election may have
 /// finished.
 const LEADERLESS_TTL: Duration = Duration::from_secs(5);
-/// The read buffer size for file uploads.
-const UPLOAD_CHUNK_SIZE: usize = 256 << 10;
 /// The delay between attempts, unless the response has a `Retry-After` header.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
@@ -66,7 +64,8 @@ pub struct Settings {
     pub token: Option<String>,
     /// The CA certificate to trust for HTTPS, in PEM format. Defaults to the system's trust store.
     pub authority: Option<Vec<u8>>,
-    /// The timeout for one call, including all of its retries.
+    /// The timeout for one call, including all of its retries. An upload can take longer, and this
+    /// limits how long it waits for each member that does not respond.
     pub timeout: Duration,
     /// The read consistency. By default reads are linearizable, and fall back to local if there is
     /// no leader.
@@ -301,52 +300,6 @@ impl Client {
             ..Request::get(path)
         };
         self.call(request).await
-    }
-
-    /// Uploads a file to the route `path` on the first member that accepts it. There is no timeout,
-    /// because the duration depends on the network.
-    async fn send_file<T: DeserializeOwned>(&self, path: &str, file: &Path) -> Result<T, Error> {
-        let read_error = |error: std::io::Error| Error::Setting {
-            what: format!("failed to read {}: {error}", file.display()),
-        };
-        let mut last_error = no_endpoint_error();
-        for _ in &self.members {
-            let Some(member) = self.member() else { break };
-            let source = tokio::fs::File::open(file).await.map_err(read_error)?;
-            let size = source.metadata().await.map_err(read_error)?.len();
-            let body =
-                reqwest::Body::wrap_stream(ReaderStream::with_capacity(source, UPLOAD_CHUNK_SIZE));
-            let request = self.request(member, Method::PUT, path);
-            let pending_response = request.header("content-length", size).body(body).send();
-            match pending_response.await {
-                Ok(response) if response.status().is_success() => {
-                    return response.json().await.map_err(|error| Error::NotUnderstood {
-                        member: member.name.clone(),
-                        why: error_chain(&error),
-                    });
-                }
-                Ok(response) => match read_error_response(response).await {
-                    rejection
-                        if rejection.is_members_own()
-                            || rejection.is_retryable() && rejection.status != 429 =>
-                    {
-                        last_error = Error::Refused(rejection)
-                    }
-                    rejection => return Err(Error::Refused(rejection)),
-                },
-                Err(error) => last_error = self.unreachable_error(member, &error),
-            }
-            // The server rejects an unauthorized or rate-limited upload immediately, and the client
-            // can miss that response while it is still sending. Repeat the request without a body
-            // to get the real error.
-            if let Ok(probe_response) = self.request(member, Method::PUT, path).send().await
-                && matches!(probe_response.status().as_u16(), 401 | 403 | 429)
-            {
-                return Err(Error::Refused(read_error_response(probe_response).await));
-            }
-            self.next_member();
-        }
-        Err(last_error)
     }
 
     /// Sends a GET request and returns the response with its body unread.
