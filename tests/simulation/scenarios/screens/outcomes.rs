@@ -293,3 +293,19 @@ fn status_is_not_ok_before_the_cluster_is_formed() {
     };
     assert_eq!(Summary::new(&state_read, inputs).verdict, Verdict::Starting);
 }
+
+#[test]
+fn log_of_an_earlier_failure_is_omitted_beneath_an_alarm() {
+    let mut summary = summary(&rolled_back(), true);
+    let detail = "n3 failed: it crashed; last log lines: «first | second»";
+    summary.newest_update.as_mut().unwrap().detail = Some(detail.to_owned());
+    summary.waits.clear();
+    for (verdict, shows_log) in [(Verdict::Ok, true), (Verdict::Attention, false)] {
+        summary.verdict = verdict;
+        for lines in [screen(&summary, false), reasons(&summary)] {
+            let text = lines.join("\n");
+            assert!(text.contains("crashed"), "{text}");
+            assert_eq!(text.contains("│ second"), shows_log, "{text}");
+        }
+    }
+}

@@ -21,7 +21,7 @@ use aegis_updates_api::plans::Explanation;
 use aegis_updates_api::summary::{NewestUpdate, Summary, Verdict};
 use aegis_updates_core::advice::wait_reasons::{Help, ROLLBACK_FAILED, Wait, WaitKind};
 use aegis_updates_core::base::duration::format_duration;
-use aegis_updates_core::base::text::format_names;
+use aegis_updates_core::base::text::{format_names, split_log};
 use aegis_updates_core::released_text::{explain_code, has_cause};
 
 pub(crate) use self::repeats::Repeats;
@@ -310,6 +310,12 @@ fn last_update_lines(update: &NewestUpdate, waits: &[Wait], is_idle: bool) -> Ve
             format!("{from} → {to}, failed {ago}: {why}")
         }
         _ => format!("{from} → {to}, {ago}, by {by}"),
+    };
+    // Beneath an alarm, the log of an earlier failure would be mistaken for the alarm's own.
+    let outcome = if is_idle {
+        outcome
+    } else {
+        split_log(&outcome).0
     };
     let mut lines = vec![String::new()];
     lines.extend(wrapped(&format!("Last update: {outcome}"), WIDTH, "    "));
