@@ -4,15 +4,14 @@ use std::net::IpAddr;
 
 use aegis_updates_core::base::address::{host_and_port, host_of};
 use aegis_updates_core::base::ids::NodeName;
-use serde::{Deserialize, Serialize};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
 /// A node's name, or an object that describes it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(untagged)]
-#[serde(
-    expecting = "each node must be a name, or an object with `node_id`, `name`, `address` and `is_leader`"
-)]
 pub enum NodeRef {
     #[schema(value_type = NodeName)]
     Name(String),
@@ -38,6 +37,31 @@ pub struct NodeDescription {
 pub struct AmbiguousNode {
     given: String,
     choices: Vec<String>,
+}
+
+/// A derived implementation would name no field in its error, and would accept an array as an object.
+impl<'de> Deserialize<'de> for NodeRef {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let parse = |fields: Map<String, Value>| {
+            serde_json::from_value::<NodeDescription>(Value::Object(fields))
+        };
+        match Value::deserialize(deserializer)? {
+            Value::String(name) => Ok(Self::Name(name)),
+            Value::Object(fields) => {
+                // Every field is optional, so each can be checked alone.
+                for (key, value) in &fields {
+                    if let Err(why) = parse(Map::from_iter([(key.clone(), value.clone())])) {
+                        let message = format!("invalid field `{key}` of a node: {why}");
+                        return Err(D::Error::custom(format!("{message:.300}")));
+                    }
+                }
+                parse(fields).map(Self::Described).map_err(D::Error::custom)
+            }
+            _ => Err(D::Error::custom(
+                "each node must be a name, or an object with `node_id`, `name`, `address` and `is_leader`",
+            )),
+        }
+    }
 }
 
 impl NodeRef {
@@ -128,6 +152,22 @@ impl Address {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn node_is_a_name_or_an_object_with_valid_fields() {
+        let parse = |text: &str| serde_json::from_str::<NodeRef>(text);
+        assert_eq!(parse(r#""n1""#).unwrap(), NodeRef::Name("n1".to_owned()));
+        let described = parse(r#"{"node_id": "n1", "is_leader": true}"#).unwrap();
+        assert!(matches!(described, NodeRef::Described(it) if it.node_id == "n1"));
+        for (text, expected) in [
+            (r#"{"name": "n1", "address": 1}"#, "invalid field `address`"),
+            (r#"{"id": "n1"}"#, "invalid field `id`"),
+            (r#"["n1"]"#, "each node must be a name"),
+        ] {
+            let error = parse(text).unwrap_err().to_string();
+            assert!(error.starts_with(expected), "{error}");
+        }
+    }
 
     #[test]
     fn node_is_matched_by_id_or_else_by_name_and_address() {
