@@ -236,7 +236,7 @@ async fn cluster_with_users_is_checked_and_needs_no_listener() {
     assert_output(
         &rolled,
         0,
-        &["checked on every node", CARRIED, "log in again"],
+        &["checked on every node of the plan", CARRIED, "log in again"],
     );
     assert!(rolled.stdout.split(|it| *it == b'\n').count() <= 15);
     let shown = run_cli(&aegis.cluster, "n1", &["plan", "show", "p-2"]).await;

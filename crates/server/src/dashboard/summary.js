@@ -36,7 +36,7 @@ export function summaryEntries({ nodes, ended_at: endedAt, cost }, few, formatDu
   if (!endedAt || !cost.away_most) return [];
   const [checked, held] = [CHECKED, HELD].map((pattern) => {
     const done = nodes.filter((it) => ["Updated", "RolledBack"].includes(it.status) && figures(it, pattern).length > 0);
-    return done.length > 1 && done.length === nodes.length ? "every node" : done.length > 0 && few(done.map((it) => it.node));
+    return done.length > 1 && done.length === nodes.length ? "every node of the plan" : done.length > 0 && few(done.map((it) => it.node));
   });
   const data = [
     checked && `checked on ${checked}`,

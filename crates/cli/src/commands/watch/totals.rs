@@ -71,7 +71,9 @@ pub(super) fn rows(plan: &Plan) -> Vec<String> {
         );
         match names.len() {
             0 => None,
-            count if count == plan.nodes.len() && count > 1 => Some("every node".to_owned()),
+            count if count == plan.nodes.len() && count > 1 => {
+                Some("every node of the plan".to_owned())
+            }
             _ => Some(format_names(&names)),
         }
     };
