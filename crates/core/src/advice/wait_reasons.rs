@@ -59,7 +59,18 @@ pub(crate) fn two_nodes(voter: &str) -> Wait {
     let detail =
         format!("a two-node cluster has one voter: no roll can run while {voter}'s host is down");
     Wait::new(WaitKind::Offer, "two_nodes", None, detail)
-        .help("to add a third node, on its host", "aegis-updates adopt")
+        .help(
+            "to add an Aegis node, on a new host with a join token",
+            "aegis-updates adopt --set-up --join",
+        )
+        .help(
+            "on a host that is already a member",
+            "aegis-updates adopt --set-up",
+        )
+        .help(
+            "on the host of another kind of database",
+            "aegis-updates adopt",
+        )
 }
 
 pub(crate) fn new_settings(nodes: &[&str]) -> Wait {

@@ -12,7 +12,7 @@ use crate::advice::hosts::host_working_wait;
 use crate::advice::quorum::no_quorum;
 use crate::advice::remedy::Remedy;
 use crate::advice::restores::diverged;
-use crate::advice::wait_reasons::{Wait, WaitKind, plan_detail, removed};
+use crate::advice::wait_reasons::{Wait, WaitKind, plan_detail, removed, two_nodes};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::failure::Class;
@@ -659,4 +659,17 @@ fn removed_member_gets_its_configuration_only_on_a_shared_host() {
         advised.retain(|command| command.ends_with(" --config /etc/aegis-updates/n3.toml"));
         assert_eq!(advised.len(), expected, "{peers:?}");
     }
+}
+
+/// `--set-up` supports only Aegis, and `--join` is refused on the only host of a cluster.
+#[test]
+fn third_node_advice_covers_each_kind_of_host() {
+    assert_eq!(
+        commands(&two_nodes("n1")),
+        [
+            "aegis-updates adopt --set-up --join",
+            "aegis-updates adopt --set-up",
+            "aegis-updates adopt"
+        ]
+    );
 }
