@@ -22,8 +22,9 @@ use tokio_util::io::ReaderStream;
 use super::nginx;
 use super::round::Round;
 
-/// The timeout that `docs/reference/clients.md` recommends.
-const TIMEOUT: Duration = Duration::from_secs(35);
+/// The timeout within which `docs/reference/clients.md` promises a connection or a refusal. Linux
+/// repeats a SYN at about 19 and 35 seconds, so a shorter one can expire after a restart of 20.
+pub const TIMEOUT: Duration = Duration::from_secs(40);
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const UPLOAD_PARTS: usize = 5;
 const UPLOAD_PAUSE: Duration = Duration::from_millis(200);

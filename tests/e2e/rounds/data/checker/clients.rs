@@ -6,21 +6,26 @@ use std::time::Duration;
 use super::{Harm, Harms};
 use crate::rounds::data::history::{Exchange, History};
 use crate::rounds::data::script::{Login, Release, Script};
-use crate::rounds::data::transport::{NoResponse, Route};
+use crate::rounds::data::transport::{NoResponse, Route, TIMEOUT};
 use crate::rounds::harness::hosts::name;
 
-/// Clients must wait through a restart that is shorter than this.
-const SHORT_RESTART: Duration = Duration::from_secs(7);
+/// `docs/reference/clients.md` promises that new requests wait for this long.
+const PROMISED_WAIT: Duration = Duration::from_secs(30);
 /// How long a restart waits for a request that the database is executing.
 const REQUEST_GRACE: Duration = Duration::from_secs(5);
 /// A connection that breaks later than this was not being closed when the request was sent.
 const RACE_TIME: Duration = Duration::from_millis(500);
 /// How far apart a client and the readiness probe may see the same event.
 const PROBE_LAG: Duration = Duration::from_secs(1);
+/// How long after the host has given up the plan's command may exit.
+const EXIT_LAG: Duration = Duration::from_secs(3);
 
+/// The failures that `docs/reference/clients.md` allows.
 #[derive(Debug, Clone, Copy)]
 pub enum Exception {
     LongRestart,
+    LongRequest,
+    HostGaveUp,
     ForgottenLogin,
     PoolRace,
 }
@@ -77,8 +82,14 @@ fn exception(script: &Script, history: &History, request: &Exchange) -> Option<E
         return is_forgotten.then_some(Exception::ForgottenLogin);
     }
     let outage = outage_of(history, request)?;
-    if is_long_restart(history, request, outage) {
+    if is_refused(request) && is_long_restart(history, request, outage) {
         return Some(Exception::LongRestart);
+    }
+    if is_refused(request) && has_host_given_up(script, history, request, outage) {
+        return Some(Exception::HostGaveUp);
+    }
+    if is_long_request(history, request, outage) {
+        return Some(Exception::LongRequest);
     }
     is_pool_race(history, request, outage).then_some(Exception::PoolRace)
 }
@@ -91,26 +102,57 @@ fn outage_of<'a>(history: &'a History, request: &Exchange) -> Option<&'a Range<D
     })
 }
 
-/// Whether the restart was already long when the request failed, or became long by waiting for it.
-fn is_long_restart(history: &History, request: &Exchange, outage: &Range<Duration>) -> bool {
-    match (request.route, request.result) {
-        (Route::Direct | Route::Pooled, Err(NoResponse::Broken { after, .. })) => {
-            after >= REQUEST_GRACE && outage.end - outage.start >= SHORT_RESTART
-        }
-        (_, Ok(502 | 503) | Err(NoResponse::NotConnected | NoResponse::Broken { .. })) => {
-            // A drained node is not restarting yet while it still serves new connections.
-            let served = history.exchanges.iter().filter(|other| {
-                (other.node, other.route) == (request.node, Route::Direct)
-                    && other.result.is_ok()
-                    && other.ended < request.started
-            });
-            let since = served
-                .map(|other| other.started)
-                .fold(outage.start, Duration::max);
-            request.ended >= since + SHORT_RESTART
-        }
+/// Whether the request failed in one of the ways in which a host refuses clients.
+fn is_refused(request: &Exchange) -> bool {
+    match request.result {
+        Ok(502 | 503) => true,
+        // A client that reaches its timeout was neither served nor refused.
+        Err(NoResponse::NotConnected) => request.ended - request.started < TIMEOUT,
+        // The listener accepts a connection from a peer's address before it refuses the request.
+        Err(NoResponse::Broken { .. }) => matches!(request.route, Route::FromPeer | Route::Nginx),
         _ => false,
     }
+}
+
+/// Whether the restart had exceeded the promised wait when the request failed.
+fn is_long_restart(history: &History, request: &Exchange, outage: &Range<Duration>) -> bool {
+    // A drained node is not restarting yet while it still serves new connections.
+    let served = history.exchanges.iter().filter(|other| {
+        (other.node, other.route) == (request.node, Route::Direct)
+            && other.result.is_ok()
+            && other.ended < request.started
+    });
+    let since = served
+        .map(|other| other.started)
+        .fold(outage.start, Duration::max);
+    request.ended + PROBE_LAG >= since + PROMISED_WAIT
+}
+
+/// Whether a bad release had failed or paused its plan, and left the node out of rotation.
+fn has_host_given_up(
+    script: &Script,
+    history: &History,
+    request: &Exchange,
+    outage: &Range<Duration>,
+) -> bool {
+    script.release != Release::Good
+        && history.commands.iter().any(|run| {
+            matches!(run.exit_code, 10 | 13)
+                && outage.contains(&run.ended)
+                && run.ended <= request.ended + EXIT_LAG
+        })
+}
+
+/// Whether the old process was still executing the request when its grace period ended.
+fn is_long_request(history: &History, request: &Exchange, outage: &Range<Duration>) -> bool {
+    let sent = match (request.route, request.result) {
+        (_, Err(NoResponse::Broken { after, .. })) => request.ended.saturating_sub(after),
+        (Route::Nginx, Ok(502)) => request.started,
+        _ => return false,
+    };
+    request.ended >= sent + REQUEST_GRACE
+        && request.ended + PROBE_LAG >= outage.start + REQUEST_GRACE
+        && !history.has_restarted(request.node, sent..request.ended.saturating_sub(PROBE_LAG))
 }
 
 /// Whether this is the restart's only request whose reused connection broke at once, and the old

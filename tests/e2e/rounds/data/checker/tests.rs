@@ -391,24 +391,66 @@ fn failed_request_needs_a_fault() {
 }
 
 #[test]
-fn long_restart_excuses_only_its_late_failures() {
+fn requests_must_wait_for_30_seconds() {
+    for route in ROUTES {
+        let sent = |second, result| good_roll().outage(12, 50).request(route, second, result);
+        for result in [REFUSED, Ok(503)] {
+            sent(20, result).assert_finds(RequestFailed);
+            sent(40, result).assert_finds(RequestFailed);
+            sent(42, result).assert_passes();
+        }
+    }
+}
+
+#[test]
+fn long_restart_excuses_only_its_own_refusals() {
     let sent = |second, result| {
         good_roll()
-            .outage(12, 30)
+            .outage(12, 60)
             .request(Route::Direct, second, result)
     };
-    sent(22, REFUSED).assert_passes();
-    sent(18, REFUSED).assert_finds(RequestFailed);
-    sent(32, REFUSED).assert_finds(RequestFailed);
-    sent(22, Err(NoResponse::TimedOut)).assert_finds(RequestFailed);
-    sent(22, REFUSED)
-        .request(Route::Direct, 20, Ok(200))
+    sent(55, REFUSED).assert_passes();
+    sent(62, REFUSED).assert_finds(RequestFailed);
+    sent(55, broken(0, false)).assert_finds(RequestFailed);
+    sent(55, Err(NoResponse::TimedOut)).assert_finds(RequestFailed);
+    // The connect timeout has expired.
+    sent(55, REFUSED)
+        .with(|history| history.exchanges[0].started = at(15))
         .assert_finds(RequestFailed);
-    sent(22, REFUSED)
+    sent(55, REFUSED)
+        .request(Route::Direct, 30, Ok(200))
+        .assert_finds(RequestFailed);
+    sent(55, REFUSED)
         .with(|history| history.exchanges[0].node = 1)
         .assert_finds(RequestFailed);
-    sent(17, broken(5, false)).assert_passes();
-    sent(17, broken(4, false)).assert_finds(RequestFailed);
+}
+
+#[test]
+fn running_request_is_reset_only_after_its_grace_period() {
+    for route in ROUTES {
+        let reset = |drained, second, after| {
+            good_roll()
+                .outage(drained, 25)
+                .request(route, second, broken(after, false))
+        };
+        reset(9, 14, 5).assert_passes();
+        reset(9, 14, 4).assert_finds(RequestFailed);
+        reset(12, 14, 5).assert_finds(RequestFailed);
+        // This request has waited for the new process.
+        reset(9, 20, 8).assert_finds(RequestFailed);
+    }
+}
+
+#[test]
+fn host_refuses_clients_early_only_after_it_has_given_up() {
+    let refused = |exit_code, second| {
+        roll(DROPS_KEYS, exit_code)
+            .outage(30, 50)
+            .request(Route::Direct, second, REFUSED)
+    };
+    refused(13, 41).assert_passes();
+    refused(13, 35).assert_finds(RequestFailed);
+    refused(11, 41).assert_finds(RequestFailed);
 }
 
 #[test]
