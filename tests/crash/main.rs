@@ -4,8 +4,8 @@
 //! plan finishes, and that the Raft members agree. A normal run covers a sample of each sweep.
 //!
 //! `LABELS=all` or `LABELS=swap.before,…` selects fail points, and `SYSCALLS=all` covers every
-//! system call. The power-cut test is ignored by default, and `CUTS=n` sets its number of power
-//! cuts.
+//! system call. Otherwise, `SYSCALL_SEED=n` chooses the sample of calls. The power-cut test is
+//! ignored by default, and `CUTS=n` sets its number of power cuts.
 
 mod helpers;
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use aegis_updates_testbed::support::strace::Strace;
 use aegis_updates_testbed::tally::Tally;
+use aegis_updates_testbed::variables::env_number;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
@@ -67,11 +68,13 @@ async fn rollback_is_atomic_at_every_system_call() {
 
 async fn sweep(suite: &'static str, operation: Operation) {
     let mut tally = Tally::new(suite);
+    let seed = env_number("SYSCALL_SEED").unwrap_or(0);
+    let offset = (seed % stride() as u64) as usize;
     for (kind_index, calls) in CALLS.into_iter().enumerate() {
         for fault in [Fault::Kill, Fault::Eio] {
             // Each kind starts at a different offset, so that a normal run covers both first and
-            // later calls.
-            let mut call_number = 1 + kind_index % stride();
+            // later calls. Any eight consecutive seeds cover every call.
+            let mut call_number = 1 + (offset + kind_index) % stride();
             while call_number <= CALL_NUMBER_MAX {
                 let name = format!("{fault:?}:{}", calls.split(',').next().unwrap());
                 match run_case(operation, calls, fault, call_number).await {
@@ -79,7 +82,9 @@ async fn sweep(suite: &'static str, operation: Operation) {
                     Ok(Some(installed)) => tally.record(&name, Ok(installed.to_owned())),
                     Err(why) => tally.record(
                         &name,
-                        Err(format!("at {calls} number {call_number}: {why}")),
+                        Err(format!(
+                            "at {calls} number {call_number} (SYSCALL_SEED={seed}): {why}"
+                        )),
                     ),
                 }
                 call_number += stride();

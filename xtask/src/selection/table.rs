@@ -59,8 +59,8 @@ pub const TABLE: &[Selection] = table! {
     "suites points-behind": CiAndRelease("fail-points"), Workspace, crash "fail_points::snapshot_install::snapshot_install_recovers_from_each_fail_point", LABELS = "all";
     "suites points-deposed": CiAndRelease("fail-points"), Workspace, crash "fail_points::log_truncation::log_truncation_recovers_from_each_fail_point", LABELS = "all";
     // `SYSCALLS` injects a fault at every system call instead of a sample.
-    "suites calls-update": Ci, Workspace, crash "syscalls::update_is_atomic_at_every_system_call", SYSCALLS = "all";
-    "suites calls-rollback": Ci, Workspace, crash "syscalls::rollback_is_atomic_at_every_system_call", SYSCALLS = "all";
+    "suites calls-update": CiAndRelease("fail-points"), Workspace, crash "syscalls::update_is_atomic_at_every_system_call", SYSCALLS = "all";
+    "suites calls-rollback": CiAndRelease("fail-points"), Workspace, crash "syscalls::rollback_is_atomic_at_every_system_call", SYSCALLS = "all";
     "suites awaits-update": Ci, Workspace, crash "cancellation::update_is_atomic_when_dropped_at_any_await";
     "suites awaits-rollback": Ci, Workspace, crash "cancellation::rollback_is_atomic_when_dropped_at_any_await";
     "suites swap-order": Ci, Workspace, crash "swap_order::swap_is_durable_before_database_stops";

@@ -6,12 +6,14 @@ mod release_build;
 mod scripts;
 
 use std::panic::resume_unwind;
+use std::path::Path;
+use std::process::Command;
 use std::thread;
 
 use aegis_updates_rocksdb_build::cache_home;
 
 use crate::setup::BuildEnv;
-use crate::shell::{Failure, log, run};
+use crate::shell::{Failure, capture_stdout, log, run};
 use crate::{old_etcd, packages, promtool, real_aegis, selection, setup};
 
 /// The packages whose unit tests need no RocksDB.
@@ -21,6 +23,9 @@ const EARLY_PACKAGES: [&str; 4] = [
     "aegis-updates-core",
     "aegis-updates-host",
 ];
+
+/// Chooses the system calls at which the crash tests inject a fault.
+const SYSCALL_SEED: &str = "SYSCALL_SEED";
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
@@ -71,10 +76,25 @@ fn run_real_level() -> Result<(), Failure> {
         release_build::check(&build_env)?;
         scripts.join().unwrap_or_else(|panic| resume_unwind(panic))
     })?;
+    let seed = std::env::var(SYSCALL_SEED).unwrap_or_else(|_| {
+        seed_of_commit(build_env.workspace())
+            .unwrap_or(0)
+            .to_string()
+    });
+    log(format!("the crash tests use {SYSCALL_SEED}={seed}"));
     run(build_env
         .test_cargo()
+        .env(SYSCALL_SEED, seed)
         .args(["nextest", "run", "--profile=real", "--run-ignored=only"])
         .args(["--filterset", &selection::real_filterset()]))
+}
+
+/// Returns a seed that differs between commits, and is the same in each run of one commit.
+fn seed_of_commit(workspace: &Path) -> Option<u32> {
+    let mut git = Command::new("git");
+    git.args(["rev-parse", "HEAD"]).current_dir(workspace);
+    let commit = capture_stdout(&mut git).ok()?;
+    u32::from_str_radix(commit.get(..8)?, 16).ok()
 }
 
 /// Lists what `--real` needs, and installs the missing Debian packages.
