@@ -15,7 +15,7 @@ mod power_cuts;
 mod privileges;
 mod settings;
 mod shared_binary;
-mod shutdown;
+pub mod shutdown;
 mod stop_guard;
 
 use self::host::Host;

@@ -87,7 +87,12 @@ fn upgraded_host_exports_only_with_consent() {
 
 /// The second node has no `--data-dir`.
 fn boot(manager: Manager, nodes: usize) -> Layout {
-    let machine = Layout::boot_with_operator(manager, Some(9090));
+    boot_with(manager, nodes, Some(9090))
+}
+
+/// Boots a host with a node on port 7001, and a second on 9090 unless `nodes` is 1.
+pub fn boot_with(manager: Manager, nodes: usize, in_memory: Option<u16>) -> Layout {
+    let machine = Layout::boot_with_operator(manager, in_memory);
     if nodes == 1 {
         machine.run("touch single-node");
     }
@@ -129,7 +134,7 @@ fn run_case(machine: &Layout, script: &str) {
     clippy::disallowed_methods,
     reason = "polls real processes outside a runtime"
 )]
-fn reboot(machine: &Layout) {
+pub fn reboot(machine: &Layout) {
     let namespace = machine.run("readlink /proc/1/ns/pid");
     let is_on_host = |process: &PathBuf| {
         fs::read_link(process.join("ns/pid")).is_ok_and(|it| it == Path::new(namespace.trim()))

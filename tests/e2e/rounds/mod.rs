@@ -15,6 +15,7 @@
 //! - Every fifth round runs behind HAProxy.
 //! - Some releases are irreversible, and their rollback must be rejected.
 
+mod alarms;
 mod approvals;
 mod background;
 pub mod data;

@@ -37,6 +37,7 @@ pub const TABLE: &[Selection] = table! {
     "suites good-rolls": Release("rounds"), WithAegis, e2e "rounds::data::good_rolls_raise_no_false_alarm";
     "suites good-rolls-under-load": Release("aegis"), WithAegis, e2e "rounds::under_load::good_rolls_survive_leader_kills", JOBS = "1", VERBOSE = "1";
     "suites habit-rounds": Release("habits"), WithLab, e2e "rounds::habits::random_rounds_do_no_harm";
+    "suites alarm-rounds": Release("habits"), WithLab, e2e "rounds::alarms::random_rounds_raise_only_true_alarms";
     // `lab setups` leaves these slow tests to this suite.
     "suites shared-file-cuts": Release("habits"), WithLab, e2e "host_setups::power_cuts::*";
     "suites host-rounds": Release("hosts"), WithLab, e2e "rounds::hosts::random_rounds_do_no_harm";

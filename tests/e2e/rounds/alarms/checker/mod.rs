@@ -1,0 +1,95 @@
+//! Compares what the nodes hold after a step with the alarms that `status` reports.
+
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Deserialize;
+
+use super::script::Step;
+
+const VAULT: &str = "vault";
+const SQL: &str = "sql";
+const REPLICATED_WRITES: &str = "replicated-writes";
+/// The models that a round writes and reads back.
+const MODELS: [&str; 3] = [VAULT, "keys", SQL];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Harm {
+    /// `status` reports a loss or a possible loss, without a loss or a gap.
+    FalseAlarm,
+    /// A record is gone, has another value or is back, and its node has no alarm for that model.
+    MissedLoss,
+    StepFailed,
+}
+
+/// The value of each record, by model and name.
+pub type Records = BTreeMap<String, BTreeMap<String, String>>;
+
+#[derive(Debug, Deserialize)]
+pub struct Observation {
+    pub exit_code: i32,
+    /// By port.
+    pub nodes: BTreeMap<u16, Node>,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct Node {
+    /// The records that the node held after the previous step, with the writes since then.
+    pub acknowledged: Records,
+    pub held: Records,
+    /// The models that `status` reports as lost, possibly lost or missing.
+    pub alarms: BTreeSet<String>,
+}
+
+impl Node {
+    fn has_lost(&self, model: &str) -> bool {
+        self.acknowledged[model] != self.held[model]
+    }
+
+    fn has_alarm_for(&self, model: &str) -> bool {
+        self.alarms.iter().any(|alarm| model_of(alarm) == model)
+    }
+
+    /// A round does not read the other models back, so any loss confirms an alarm about them.
+    fn confirms(&self, model: &str) -> bool {
+        if MODELS.contains(&model) {
+            self.has_lost(model)
+        } else {
+            MODELS.iter().any(|other| self.has_lost(other))
+        }
+    }
+}
+
+fn model_of(alarm: &str) -> &str {
+    if alarm == REPLICATED_WRITES {
+        SQL
+    } else {
+        alarm
+    }
+}
+
+pub fn check(refills_secret: bool, step: Step, after: &Observation) -> Vec<(Harm, String)> {
+    let mut harms = Vec::new();
+    if after.exit_code != 0 {
+        harms.push((Harm::StepFailed, format!("exit code {}", after.exit_code)));
+    }
+    for (port, node) in &after.nodes {
+        // Without an export, the daemon cannot tell whether the refill has restored every secret.
+        let has_gap = refills_secret
+            && step.abruptly_stopped_node() == Some(*port)
+            && !node.acknowledged[VAULT].is_empty();
+        for alarm in &node.alarms {
+            let is_justified = node.confirms(model_of(alarm)) || (has_gap && alarm == VAULT);
+            if !is_justified {
+                harms.push((Harm::FalseAlarm, format!("{alarm} on {port}: {node:?}")));
+            }
+        }
+        for model in MODELS {
+            if node.has_lost(model) && !node.has_alarm_for(model) {
+                harms.push((Harm::MissedLoss, format!("{model} on {port}: {node:?}")));
+            }
+        }
+    }
+    harms
+}

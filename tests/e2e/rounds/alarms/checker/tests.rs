@@ -1,0 +1,155 @@
+//! Histories that the checker must reject, each beside the nearest one that it must accept.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Harm::{self, FalseAlarm, MissedLoss, StepFailed};
+use super::{MODELS, Node, Observation, REPLICATED_WRITES, Records, SQL, VAULT};
+use crate::rounds::alarms::script::{FIRST, SECOND, Step};
+
+const ORDERLY_STEPS: [Step; 5] = [
+    Step::Roll,
+    Step::RollAndReboot,
+    Step::Reboot,
+    Step::PlannedRestart,
+    Step::RestartUnit(FIRST),
+];
+
+/// Two nodes with one record in each model, which the step has left intact.
+struct Case {
+    refills_secret: bool,
+    step: Step,
+    after: Observation,
+}
+
+fn after(step: Step) -> Case {
+    let record = BTreeMap::from([("first".to_owned(), "new".to_owned())]);
+    let records = Records::from(MODELS.map(|model| (model.to_owned(), record.clone())));
+    let node = || Node {
+        acknowledged: records.clone(),
+        held: records.clone(),
+        alarms: BTreeSet::new(),
+    };
+    Case {
+        refills_secret: false,
+        step,
+        after: Observation {
+            exit_code: 0,
+            nodes: BTreeMap::from([(FIRST, node()), (SECOND, node())]),
+        },
+    }
+}
+
+impl Case {
+    fn with(mut self, port: u16, change: impl FnOnce(&mut Node)) -> Self {
+        change(self.after.nodes.get_mut(&port).unwrap());
+        self
+    }
+
+    fn refill(mut self) -> Self {
+        self.refills_secret = true;
+        self
+    }
+
+    fn lose(self, model: &str) -> Self {
+        self.with(FIRST, |node| node.held.get_mut(model).unwrap().clear())
+    }
+
+    fn hold(self, model: &str, name: &str, value: &str) -> Self {
+        self.with(FIRST, |node| {
+            let records = node.held.get_mut(model).unwrap();
+            records.insert(name.to_owned(), value.to_owned());
+        })
+    }
+
+    fn alarm(self, port: u16, model: &str) -> Self {
+        self.with(port, |node| {
+            node.alarms.insert(model.to_owned());
+        })
+    }
+
+    #[track_caller]
+    fn assert_finds(self, expected: &[Harm]) {
+        let found = super::check(self.refills_secret, self.step, &self.after);
+        let harms = Vec::from_iter(found.iter().map(|(harm, _)| *harm));
+        assert_eq!(harms, expected, "{found:?}");
+    }
+
+    #[track_caller]
+    fn assert_passes(self) {
+        self.assert_finds(&[]);
+    }
+}
+
+#[test]
+fn alarm_after_an_orderly_step_needs_a_loss() {
+    for step in ORDERLY_STEPS {
+        after(step).assert_passes();
+        for model in [VAULT, SQL, REPLICATED_WRITES, "documents"] {
+            after(step).alarm(FIRST, model).assert_finds(&[FalseAlarm]);
+            after(step)
+                .refill()
+                .alarm(FIRST, model)
+                .assert_finds(&[FalseAlarm]);
+        }
+    }
+}
+
+#[test]
+fn loss_needs_an_alarm_for_its_node_and_model() {
+    for model in MODELS {
+        let lost = || after(Step::Reboot).lose(model);
+        lost().assert_finds(&[MissedLoss]);
+        lost().alarm(FIRST, model).assert_passes();
+        lost()
+            .alarm(SECOND, model)
+            .assert_finds(&[MissedLoss, FalseAlarm]);
+        lost().alarm(FIRST, "documents").assert_finds(&[MissedLoss]);
+    }
+    after(Step::Roll)
+        .lose(SQL)
+        .alarm(FIRST, REPLICATED_WRITES)
+        .assert_passes();
+}
+
+#[test]
+fn loss_does_not_excuse_an_alarm_for_an_intact_model() {
+    let reported = || after(Step::Reboot).lose("keys").alarm(FIRST, "keys");
+    reported().alarm(FIRST, VAULT).assert_finds(&[FalseAlarm]);
+    reported()
+        .alarm(FIRST, REPLICATED_WRITES)
+        .assert_finds(&[FalseAlarm]);
+}
+
+#[test]
+fn old_value_and_returned_secret_are_losses() {
+    for (name, value) in [("first", "old"), ("deleted", "new")] {
+        let changed = || after(Step::Reboot).hold(VAULT, name, value);
+        changed().assert_finds(&[MissedLoss]);
+        changed().alarm(FIRST, VAULT).assert_passes();
+    }
+}
+
+#[test]
+fn gap_excuses_only_the_refilled_vault_of_the_stopped_node() {
+    for step in [Step::Kill(FIRST), Step::Pm2Restart(FIRST)] {
+        let gap = || after(step).refill();
+        gap().assert_passes();
+        gap().alarm(FIRST, VAULT).assert_passes();
+        gap().alarm(SECOND, VAULT).assert_finds(&[FalseAlarm]);
+        gap().alarm(FIRST, SQL).assert_finds(&[FalseAlarm]);
+        gap().lose(VAULT).assert_finds(&[MissedLoss]);
+        after(step).alarm(FIRST, VAULT).assert_finds(&[FalseAlarm]);
+        gap()
+            .lose(VAULT)
+            .with(FIRST, |node| node.acknowledged = node.held.clone())
+            .alarm(FIRST, VAULT)
+            .assert_finds(&[FalseAlarm]);
+    }
+}
+
+#[test]
+fn failed_step_is_rejected() {
+    let mut case = after(Step::Roll);
+    case.after.exit_code = 13;
+    case.assert_finds(&[StepFailed]);
+}
