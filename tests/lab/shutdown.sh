@@ -130,6 +130,18 @@ expect_loss() { # MODEL PORT
     expect_ok
 }
 
+doctor_lists() { aegis-updates doctor 2>&1 | grep "lost secrets.*$1"; [ "${PIPESTATUS[1]}" = 0 ]; }
+
+# `doctor` names each lost secret until it is entered again.
+expect_lost_names() { # PORT
+    within 60 all_up
+    within 30 doctor_lists '"first".*"second"'
+    set_secret first "$1"
+    within 20 exits_with 1 doctor_lists '"first"'
+    doctor_lists '"second"'
+    delete_secret first "$1"
+}
+
 # Gives every node two new secrets, under an OK status.
 begin_case() {
     within 60 all_up

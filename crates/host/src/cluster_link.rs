@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::data::replication::ActivePlan;
 use aegis_updates_core::fleet::handover::HandoverFacts;
 use aegis_updates_core::fleet::intent::Permit;
@@ -44,8 +44,8 @@ pub trait ClusterLink: Send + Sync + 'static {
         None
     }
 
-    /// Returns when the last plan ended, in Unix milliseconds.
-    fn last_plan_end(&self) -> Option<u64> {
+    /// Returns when a plan has ended, in Unix milliseconds.
+    fn plan_end(&self, _plan: PlanId) -> Option<u64> {
         None
     }
 

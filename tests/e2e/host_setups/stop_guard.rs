@@ -36,11 +36,11 @@ fn unit_that_spares_its_database_is_stopped_without_a_failed_start() {
 
 #[test]
 #[ignore = "needs the package and root: cargo xtask lab setups"]
-fn start_lock_fails_no_start_of_a_unit_that_a_hook_stops() {
+fn start_lock_fails_no_start_of_a_unit_that_our_signal_stops() {
     Host::boot().run(&format!(
         r#"{ALERT}; echo one | install -D /dev/stdin /var/lib/aegis/documents/items
         unit aegis Restart=always RestartSec=1ms "ExecStart=/opt/aegis/aegis-server $ARGS" '[Unit]' OnFailure=alert.service
-        form; printf '[hooks]\nstop = ["pkill", "-x", "aegis-server"]\n' >> /etc/aegis-updates/config.toml
+        form; sed -i '/^\[database]/a stop_signal = "SIGINT"' /etc/aegis-updates/config.toml
         systemctl restart aegis-updates; within 20 status_has ^OK
         roll 1.1.0; serves 1.1.0; [ ! -e alert ]
         journalctl -u aegis | grep ConditionFileIsExecutable; within 10 has_no_drop_in"#

@@ -71,6 +71,7 @@ fn reboot_in_a_plan_raises_no_alarm_if_every_peer_was_down_too() {
         (30, BOOT, None, false),
         (30, BOOT, Some(BOOT + 1), true),
         (20, BOOT, Some(BOOT + 10), true),
+        (30, 600, None, true),
         (30, 0, Some(BOOT + 10), true),
     ] {
         let reboot = SharedReboot {

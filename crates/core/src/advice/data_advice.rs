@@ -92,9 +92,9 @@ pub(super) fn lost_wait(node: &Node) -> Option<Wait> {
     };
     let detail = format!("{name} {verb} data: {}", losses.join("; "));
     let when = if node.losses.iter().all(|loss| loss.model == "vault") {
-        "enter the lost secrets again (`aegis-updates doctor` on its host names them), then"
+        "enter the lost secrets again (`aegis-updates doctor` on its host lists those that it knows), then"
     } else if node.losses.iter().any(|loss| loss.model == "vault") {
-        "enter the lost secrets again (`aegis-updates doctor` on its host names them) and review the other losses, then"
+        "enter the lost secrets again (`aegis-updates doctor` on its host lists those that it knows) and review the other losses, then"
     } else if node
         .losses
         .iter()

@@ -66,7 +66,7 @@ pub(super) async fn read<T: DeserializeOwned + Send + 'static>(
         Err(error) if error.source.raw_os_error().is_some() => Err(error.into()),
         // The parser's message could quote a secret.
         Err(error) => {
-            tracing::error!(path = %error.path.display(), "the export is damaged");
+            tracing::error!(path = %error.path.display(), "the file is damaged");
             Ok(None)
         }
     }

@@ -66,6 +66,7 @@ pub use self::fence::find_obstacle;
 use self::launcher::Helper;
 use self::session::Session;
 use crate::adapter::Adapter;
+use crate::adapter::aegis::vault::VAULT_MODEL;
 use crate::availability::readiness::ReadinessSwitch;
 use crate::cluster_link::ClusterLink;
 use crate::forecast::strands_writes;
@@ -207,6 +208,11 @@ impl Protector {
                 session.adopt_first_administrator().await;
                 let has_started = session.state.records.has_started();
                 let findings = procedure::verify(&mut session).await?;
+                let is_vault_loss =
+                    |it: &Finding| matches!(it, Finding::Lost(it) if it.model == VAULT_MODEL);
+                if findings.iter().any(is_vault_loss) {
+                    Box::pin(self.record_secrets_lost()).await;
+                }
                 let mut outcome = DataOutcome::from_findings(&findings);
                 let is_skipped = findings
                     .iter()

@@ -101,34 +101,26 @@ pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), 
     // An application may change secrets as it stops. systemd stops the database only after it, so this
     // wait does not delay a shutdown. The first export remains if the second fails.
     if has_clients().await {
-        export(catalog, process, &launch, |_| Activity::Busy).await?;
+        export(catalog, process, &launch, None).await?;
         while Instant::now() < deadline && has_clients().await {
             sleep(POLL_INTERVAL).await;
         }
-        if Instant::now() >= deadline {
-            return export(catalog, process, &launch, |_| Activity::Busy)
-                .await
-                .map(drop);
-        }
     }
-    let first = export(catalog, process, &launch, |_| Activity::Quiet).await?;
-    if first.0.is_empty() {
-        return Ok(());
+    let is_overdue = Instant::now() >= deadline;
+    let first = export(catalog, process, &launch, None).await?;
+    if !is_overdue {
+        sleep(QUIET_PERIOD).await;
+        export(catalog, process, &launch, Some(&first)).await?;
     }
-    sleep(QUIET_PERIOD).await;
-    let compare = |second: &Secrets| match first.0 == second.0 {
-        true => Activity::Quiet,
-        false => Activity::Busy,
-    };
-    export(catalog, process, &launch, compare).await.map(drop)
+    Ok(())
 }
 
-/// Returns the secrets that it has read. `activity` judges the clients by them.
+/// Returns the secrets that it has read. The clients count as quiet only if those equal `earlier`.
 async fn export(
     catalog: &Catalog,
     process: ProcessIdentity,
     launch: &Launch,
-    activity: impl FnOnce(&Secrets) -> Activity,
+    earlier: Option<&Secrets>,
 ) -> Result<Secrets, Unknown> {
     let Catalog {
         adapter,
@@ -137,7 +129,7 @@ async fn export(
     } = catalog;
     let (aegis, _lock) = (adapter.as_aegis()?, lock(helper).await?);
     let Stopped { mut carry, carried } = match carried::read(&path(helper)).await? {
-        Some(earlier) => earlier,
+        Some(stopped) => stopped,
         None => {
             let mut carry = State::load(helper).await?.records.carry().clone();
             // The daemon reports these itself.
@@ -166,7 +158,11 @@ async fn export(
     };
     let secrets = Secrets(vault.0.0.clone());
     let (carried, exported) = carried.renew(aegis, vault, mode, &carry).await?;
-    carry.record_stop_export(&exported, memory, activity(&secrets))?;
+    let activity = match earlier.is_some_and(|it| it.0 == secrets.0) {
+        true => Activity::Quiet,
+        false => Activity::Busy,
+    };
+    carry.record_stop_export(&exported, memory, activity)?;
     if directory.is_none()
         && let Ok(Some(models)) = timeout(COUNT_TIMEOUT, volatile::models(adapter, launch)).await
     {

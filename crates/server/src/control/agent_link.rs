@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use aegis_updates_core::base::address::host_and_port;
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::base::limits::ISOLATED_AFTER;
 use aegis_updates_core::data::replication::ActivePlan;
 use aegis_updates_core::decision::handover;
@@ -85,9 +85,9 @@ impl ClusterLink for AgentLink {
         ActivePlan::of(state.active_plan_of(&self.node)?, &self.node)
     }
 
-    fn last_plan_end(&self) -> Option<u64> {
+    fn plan_end(&self, plan: PlanId) -> Option<u64> {
         let state = self.member_service.replica().state();
-        state.plans.values().filter_map(|it| it.ended_wall_ms).max()
+        state.plans.get(&plan)?.ended_wall_ms
     }
 
     fn optional_waits(&self) -> BTreeSet<BalancerWait> {

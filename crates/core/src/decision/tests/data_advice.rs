@@ -151,7 +151,7 @@ fn loss_needs_an_operator_beside_a_plan_and_other_waits() {
     assert_eq!(commands(&lost), ["node acknowledge-loss n2"]);
     assert_eq!(
         lost.help[0].when,
-        "enter the lost secrets again (`aegis-updates doctor` on its host names them), then"
+        "enter the lost secrets again (`aegis-updates doctor` on its host lists those that it knows), then"
     );
     wait(&fixture, "host_working");
 

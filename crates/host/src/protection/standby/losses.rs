@@ -99,7 +99,8 @@ impl RecordGuard<'_> {
         let last_sample = self.cache.sample_unix_ms.replace(now);
         self.note_unless_unreplicated(Vec::from_iter(note)).await;
         if is_down && !had_loss && !self.unreported.is_empty() {
-            self.outage = last_sample.map(|last| Outage::found(now, last));
+            let outage = last_sample.map(|last| Outage::found(now, last));
+            self.outage = self.plan.zip(outage);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Withdraws the possible loss of an outage that turns out to be no gap in a plan's protection.
 //! `data::outage` in the core decides.
 
-use aegis_updates_core::data::outage::SharedReboot;
+use aegis_updates_core::data::outage::{Outage, SharedReboot};
 use aegis_updates_core::data::replication::Note;
 
 use super::record::RecordGuard;
@@ -37,19 +37,11 @@ async fn server_started_unix_ms(port: u16) -> Option<Option<u64>> {
 impl RecordGuard<'_> {
     /// Returns whether the outage may yet be withdrawn, so that its report should wait.
     pub(super) async fn review_outage(&mut self) -> bool {
-        let Some(outage) = self.outage else {
+        let Some((plan, outage)) = self.outage else {
             return false;
         };
-        let link = &self.protector.link;
-        let ended = link
-            .last_plan_end()
-            .filter(|_| link.active_plan().is_none());
-        let is_excused = ended.is_some_and(|it| outage.is_after(it))
-            || self
-                .shared_reboot()
-                .await
-                .is_some_and(|it| outage.is_shared_with_peers(it));
-        if !is_excused {
+        let plan_end = self.protector.link.plan_end(plan);
+        if !plan_end.is_some_and(|it| outage.is_after(it)) && !self.was_shared(outage).await {
             let reboot = self.last_reboot();
             return reboot.is_some_and(|(_, booted)| unix_ms().abs_diff(booted) < SETTLE_MS);
         }
@@ -67,25 +59,37 @@ impl RecordGuard<'_> {
         times.filter(|(sampled, booted)| sampled < booted)
     }
 
-    /// Returns `None` unless the database runs again, and every peer is on this host.
-    async fn shared_reboot(&self) -> Option<SharedReboot> {
+    /// Whether the outage has ended, and every peer was down during it.
+    async fn was_shared(&mut self, outage: Outage) -> bool {
+        let Some((reboot, is_over)) = self.shared_reboot().await else {
+            return false;
+        };
+        let is_shared = outage.is_shared_with_peers(reboot);
+        // The plan may restart the peers later, which must not change the verdict.
+        self.cache.was_peer_alone |= !is_shared;
+        is_over && !self.cache.was_peer_alone
+    }
+
+    /// Returns `None` unless every peer is on this host. Also returns whether the database listens.
+    async fn shared_reboot(&self) -> Option<(SharedReboot, bool)> {
         let (sampled_unix_ms, booted_unix_ms) = self.last_reboot()?;
         let listener = &self.coverage.as_ref()?.listener;
         let peers = self.protector.link.peers();
         if peers.is_empty() || !listener.peers.iter().copied().all(is_local) {
             return None;
         }
-        let database_started_unix_ms = server_started_unix_ms(listener.database.port()).await??;
+        let started = server_started_unix_ms(listener.database.port()).await?;
         let mut starts = Vec::new();
         for peer in peers {
             let port = resolve_one(&peer.address).await.ok()?.port();
             starts.extend(server_started_unix_ms(port).await?);
         }
-        Some(SharedReboot {
+        let reboot = SharedReboot {
             sampled_unix_ms,
             booted_unix_ms,
-            database_started_unix_ms,
+            database_started_unix_ms: started.unwrap_or_else(unix_ms),
             first_peer_started_unix_ms: starts.into_iter().min(),
-        })
+        };
+        Some((reboot, started.is_some()))
     }
 }

@@ -48,9 +48,12 @@ pub struct Record {
     pub notes: Vec<String>,
     /// The possible losses that have not reached the ledger.
     pub unreported: Vec<LostData>,
-    /// The first outage behind such a loss, as long as nothing else has caused one.
+    /// The last plan that was active during this watch.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) outage: Option<Outage>,
+    pub(super) plan: Option<PlanId>,
+    /// The first outage behind an unreported loss, and its plan, as long as nothing else has caused one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) outage: Option<(PlanId, Outage)>,
 }
 
 /// The record in memory, which stays usable on a full disk.
@@ -66,6 +69,8 @@ pub struct Cache {
     /// When the last sample was taken, and when an earlier daemon took its last one.
     pub(super) sample_unix_ms: Option<u64>,
     pub(super) earlier_sample_unix_ms: Option<u64>,
+    /// After a reboot, a peer may have served while the database was down.
+    pub(super) was_peer_alone: bool,
     /// The last pass found that the plan had ended, and that every stored write was delivered.
     pub(super) was_over: bool,
     /// The listener's report as it was last added to the record, until that report is cleared.
@@ -94,6 +99,7 @@ impl Protector {
             && cache.record.coverage.is_some()
         {
             cache.record.accepts_loss = plan.accepts_loss;
+            cache.record.plan = Some(plan.id);
         }
         Ok(RecordGuard {
             protector: self,

@@ -69,7 +69,7 @@ pub enum ExportMode {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Activity {
     Quiet,
-    /// They were changing secrets, or an application had yet to stop.
+    /// They were changing secrets, or the host had no time to rule that out.
     Busy,
 }
 

@@ -36,6 +36,7 @@ fn export_at_a_stop_is_in_doubt_only_with_a_sign_of_a_later_change() {
         (Busy, Some(10), Some(25), true),
         (Quiet, None, None, false),
         (Busy, None, None, true),
+        (Quiet, None, Some(11), true),
     ] {
         let mut carry = Carry::default();
         carry

@@ -105,7 +105,8 @@ impl Carry {
         fence: Option<&Fence>,
     ) -> bool {
         // The files' time is missing without a data directory, and the next process can replace it.
-        let lacks_file_time = holder.written_unix_ms.is_none() || memory.is_in_use();
+        let lacks_file_time =
+            memory.is_in_use() || holder.written_unix_ms.or(memory.written_unix_ms).is_none();
         if self.export().secrets > 0 {
             match holder.at_stop.filter(|_| lacks_file_time) {
                 Some(Activity::Busy) => true,
