@@ -60,7 +60,7 @@ async fn release_that_blanks_values_is_refused(node: &Node, binary: &[u8]) {
     let hook = format!("PATH=/usr/bin:/bin; cd \"$DATA\" && sed -i s/{PRECIOUS}//g {files}");
     let refused = node.roll("blanks", &with_hook(binary, &hook), "").await;
     let phrases = [
-        "the restart would lose data",
+        "the release is bad",
         "keys: values differ",
         "consent: values differ",
         "sql: values differ",

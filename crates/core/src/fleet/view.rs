@@ -111,13 +111,10 @@ pub struct Remarks {
     #[serde(rename = "trouble")]
     pub problem: Option<String>,
     /// Whether the host will end that problem itself. Null without a fence, and from an older daemon.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub is_problem_passing: Option<bool>,
     /// Whether exported secrets wait for an operator to unseal the vault. Null from an older daemon.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub awaits_unsealing: Option<bool>,
     /// Why the host keeps clients out after a failed restart. Null from an older daemon.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub fence_cause: Option<FenceCause>,
     /// The result of the last update's rehearsal. Null after a rollback plan or a daemon restart.
     pub rehearsal: Option<String>,
