@@ -34,8 +34,7 @@ const PM2: &str = "\
     reboot: REBOOT expect_kept
     restart: restart_units; expect_kept
     pm2-restart: pm2_restart 7001; expect_loss vault 7001; write_key_in_memory; pm2_restart 9090; expect_loss key 9090
-    crash: crash 7001; expect_loss vault 7001; write_key_in_memory; crash 9090; expect_loss key 9090
-    names: await_poll; crash 7001; expect_lost_names 7001; expect_loss vault 7001
+    crash: await_poll; crash 7001; expect_lost_names 7001; expect_loss vault 7001; write_key_in_memory; crash 9090; expect_loss key 9090
     scope: move_pm2_to_scope; each_node delete_secret first REBOOT expect_kept
     no-quorum: systemctl disable $DAEMON REBOOT import_without_quorum
     nothing-to-lose: restart_twice_and_crash_twice";
