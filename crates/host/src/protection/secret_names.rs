@@ -73,7 +73,7 @@ impl Protector {
         !self.carries_secrets || !recorded.await.is_err_and(|why| why.is_interruption())
     }
 
-    /// Marks all names as lost. The next listing takes back those that the vault still has.
+    /// Marks all names as lost, and then clears the mark of each name that the vault still lists.
     pub(super) async fn record_secrets_lost(&self) {
         if let Err(why) = update(&self.helper, Names::record_loss).await {
             tracing::warn!(%why, "cannot record the names of the lost secrets");

@@ -1,3 +1,5 @@
+//! Tests the transitions of the carry, and its stored form.
+
 use std::collections::BTreeSet;
 
 use serde_json::json;
