@@ -88,7 +88,7 @@ pub struct Globals {
     /// Read consistency [default: linearizable, or local if there is no leader]
     #[arg(long, global = true, value_name = "LEVEL", value_enum, hide = true)]
     pub consistency: Option<Consistency>,
-    /// Time to wait for a response or a plan [default: 10s for a response, no limit for a plan]
+    /// Time to wait for a response, an upload or a plan [default: 10s for a response, otherwise no limit]
     #[arg(long, global = true, value_name = "DURATION")]
     pub timeout: Option<Millis>,
     /// Skip the confirmation prompt

@@ -78,6 +78,7 @@ pub(crate) fn build_session(globals: Globals, target: Target) -> Result<Session,
         timeout: globals
             .timeout
             .map_or(DEFAULT_TIMEOUT, |timeout| timeout.as_duration()),
+        upload_timeout: globals.timeout.map(|timeout| timeout.as_duration()),
         consistency: globals.consistency,
         reason: globals.reason.clone(),
         request_key: globals.idempotency_key.clone(),

@@ -150,8 +150,12 @@ async fn frozen_endpoint_leaves_time_for_the_others() {
 
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Uploads a file to one stub for each entry. `None` accepts connections but never responds.
-async fn upload_to(stubs: Vec<Option<Router>>) -> Result<Artifact, Error> {
+/// Runs `call` against one stub for each entry. `None` accepts connections but never responds.
+async fn with_stubs<T>(
+    stubs: Vec<Option<Router>>,
+    upload_timeout: Option<Duration>,
+    call: impl AsyncFnOnce(&Client) -> T,
+) -> T {
     let stop = CancellationToken::new();
     let (mut endpoints, mut frozen) = (Vec::new(), Vec::new());
     for stub in stubs {
@@ -168,16 +172,25 @@ async fn upload_to(stubs: Vec<Option<Router>>) -> Result<Artifact, Error> {
     let client = Client::new(Settings {
         endpoints,
         timeout: UPLOAD_TIMEOUT,
+        upload_timeout,
         ..Settings::default()
     })
     .unwrap();
+    let outcome = tokio::time::timeout(UPLOAD_TIMEOUT * 10, call(&client)).await;
+    stop.cancel();
+    drop(frozen);
+    outcome.expect("the call hangs")
+}
+
+async fn upload(client: &Client) -> Result<Artifact, Error> {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), "a release").unwrap();
     let query = UploadQuery { version: None };
-    let outcome = client.upload_artifact("digest", &query, file.path()).await;
-    stop.cancel();
-    drop(frozen);
-    outcome
+    client.upload_artifact("digest", &query, file.path()).await
+}
+
+async fn upload_to(stubs: Vec<Option<Router>>) -> Result<Artifact, Error> {
+    with_stubs(stubs, None, upload).await
 }
 
 /// Returns a stub that accepts an upload after `delay`, and responds to other requests at once.
@@ -213,10 +226,8 @@ async fn upload_outlasts_the_timeout_while_its_member_responds() {
     assert_eq!(upload_to(stubs).await.unwrap().binary_url, "upload://stub");
 }
 
-#[tokio::test(start_paused = true)]
-async fn upload_reports_a_response_instead_of_a_later_timeout() {
-    pace_clock();
-    let leaderless = Router::new().fallback(|_body: String| async {
+fn leaderless_stub() -> Router {
+    Router::new().fallback(|_body: String| async {
         let problem = Problem {
             success: false,
             error: "error from the stub server".to_owned(),
@@ -225,7 +236,46 @@ async fn upload_reports_a_response_instead_of_a_later_timeout() {
             remedy: String::new(),
         };
         (StatusCode::SERVICE_UNAVAILABLE, Json(problem))
-    });
-    let error = upload_to(vec![Some(leaderless), None]).await.unwrap_err();
-    assert_eq!(error_code(&error), "quorum_lost", "{error}");
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_kind_of_call_reports_a_response_instead_of_a_later_timeout() {
+    pace_clock();
+    let stubs = || vec![Some(leaderless_stub()), None];
+    let errors = [
+        upload_to(stubs()).await.unwrap_err(),
+        with_stubs(stubs(), None, async |it| it.whoami().await.unwrap_err()).await,
+        with_stubs(stubs(), None, async |it| {
+            it.journal_events(None).await.unwrap_err()
+        })
+        .await,
+    ];
+    for error in errors {
+        assert_eq!(error_code(&error), "quorum_lost", "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn explicit_timeout_ends_an_upload_and_leaves_time_to_fail_over() {
+    pace_clock();
+    let slow = vec![Some(accepting_stub(UPLOAD_TIMEOUT * 2))];
+    let error = with_stubs(slow, Some(UPLOAD_TIMEOUT), upload)
+        .await
+        .unwrap_err();
+    assert!(error.to_string().contains("within the timeout"), "{error}");
+    let frozen_first = vec![None, Some(accepting_stub(Duration::ZERO))];
+    with_stubs(frozen_first, Some(UPLOAD_TIMEOUT), upload)
+        .await
+        .unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn stream_fails_over_from_a_frozen_member() {
+    pace_clock();
+    let open = async |client: &Client| client.plan_events("p-1", None).await;
+    let frozen_first = vec![None, Some(accepting_stub(Duration::ZERO))];
+    with_stubs(frozen_first, None, open).await.unwrap();
+    let error = with_stubs(vec![None], None, open).await.unwrap_err();
+    assert!(matches!(error, Error::Unreachable { .. }), "{error}");
 }

@@ -10,6 +10,7 @@ mod error_response;
 mod query;
 mod request;
 mod routes;
+mod streams;
 mod transport;
 mod upload;
 
@@ -33,7 +34,6 @@ use self::request::Request;
 pub use self::routes::{ROUTES, Route};
 pub use self::transport::UnreachableCause;
 use self::transport::{error_chain, why};
-use crate::journal::JournalCursor;
 use crate::member::Consistency;
 use crate::{EmptyBody, PREFIX, random};
 
@@ -42,6 +42,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The client gives up if no member has accepted a connection after this long. The cluster is down
 /// or the addresses are wrong, and since nothing was sent, failing early is safe.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
+/// An upload or a stream moves on from a member that has not responded for this long.
+const FROZEN_AFTER: Duration = Duration::from_secs(10);
 /// How long the client remembers that there was no leader. After this, an election may have
 /// finished.
 const LEADERLESS_TTL: Duration = Duration::from_secs(5);
@@ -64,9 +66,10 @@ pub struct Settings {
     pub token: Option<String>,
     /// The CA certificate to trust for HTTPS, in PEM format. Defaults to the system's trust store.
     pub authority: Option<Vec<u8>>,
-    /// The timeout for one call, including all of its retries. An upload can take longer, and this
-    /// limits how long it waits for each member that does not respond.
+    /// The timeout for one call, including all of its retries. Uploads and streams can take longer.
     pub timeout: Duration,
+    /// The timeout for an upload, over all members. By default it continues while it makes progress.
+    pub upload_timeout: Option<Duration>,
     /// The read consistency. By default reads are linearizable, and fall back to local if there is
     /// no leader.
     pub consistency: Option<Consistency>,
@@ -302,34 +305,6 @@ impl Client {
         self.call(request).await
     }
 
-    /// Sends a GET request and returns the response with its body unread.
-    async fn open(&self, path: &str) -> Result<Response, Error> {
-        self.open_events(path, None).await
-    }
-
-    /// Opens a stream on the first member that responds, resuming after the cursor `after`.
-    async fn open_events(
-        &self,
-        path: &str,
-        after: Option<JournalCursor>,
-    ) -> Result<Response, Error> {
-        let mut last_error = no_endpoint_error();
-        for _ in &self.members {
-            let Some(member) = self.member() else { break };
-            let mut request = self.request(member, Method::GET, path);
-            if let Some(after) = after {
-                request = request.header("last-event-id", after.to_string());
-            }
-            match request.send().await {
-                Ok(response) if response.status().is_success() => return Ok(response),
-                Ok(response) => return Err(Error::Refused(read_error_response(response).await)),
-                Err(error) => last_error = self.unreachable_error(member, &error),
-            }
-            self.next_member();
-        }
-        Err(last_error)
-    }
-
     /// Makes the next call start at the next member.
     pub fn next_member(&self) {
         self.current.fetch_add(1, Ordering::Relaxed);
@@ -359,6 +334,8 @@ impl Client {
         // The error of an earlier attempt whose outcome is unknown. It takes precedence over later
         // transient errors, which do not show that the write had no effect.
         let mut unknown_outcome = None;
+        // A member's report that there is no leader also explains why the others are unreachable.
+        let mut leaderless = None;
         loop {
             let Some(member) = self.member() else {
                 return Err(no_endpoint_error());
@@ -405,6 +382,7 @@ impl Client {
                         let why = format!("a proxy responded with HTTP {}", rejection.status);
                         unknown_outcome = Some(Error::OutcomeUnknown { why });
                     }
+                    leaderless = Some(rejection.clone()).filter(ErrorResponse::is_leaderless);
                     let error = Error::Refused(rejection);
                     if !is_retryable {
                         // "No leader" does not tell us whether an earlier attempt took effect.
@@ -440,6 +418,7 @@ impl Client {
             // Stop if there is no time to wait for another response. A timed-out attempt would
             // replace the server's definite error with an unknown outcome.
             if is_unreachable || Instant::now() + retry_delay + response_time >= deadline {
+                let error = leaderless.map_or(error, Error::Refused);
                 return Err(unknown_outcome.unwrap_or(error));
             }
             sleep(retry_delay).await;
@@ -486,6 +465,20 @@ impl Client {
         self.settings.request_key.clone().unwrap_or_else(random)
     }
 
+    /// Returns how long to wait for a member's response, so that every member is tried within `total`.
+    fn time_per_member(&self, total: Duration) -> Duration {
+        let members = u32::try_from(self.members.len()).unwrap_or(u32::MAX);
+        FROZEN_AFTER.min(total / members.max(1))
+    }
+
+    fn timeout_error(&self, why: String) -> Error {
+        Error::Unreachable {
+            tried: self.members.iter().map(|it| it.name.clone()).collect(),
+            cause: UnreachableCause::Other,
+            why,
+        }
+    }
+
     fn unreachable_error(&self, last: &Member, error: &reqwest::Error) -> Error {
         let tried = self.members.iter().map(|member| member.name.clone());
         Error::Unreachable {
@@ -493,6 +486,27 @@ impl Client {
             cause: UnreachableCause::classify(error, last.is_control_socket),
             why: why(error),
         }
+    }
+}
+
+impl Error {
+    /// Returns whether another member may accept an upload, or open a stream.
+    fn allows_failover(&self) -> bool {
+        match self {
+            Self::Unreachable { .. } => true,
+            Self::Refused(it) => it.is_members_own() || it.is_retryable() && it.status != 429,
+            _ => false,
+        }
+    }
+
+    /// Chooses among the members' errors. A member's own response explains more than a failed connection.
+    fn most_specific(errors: Vec<Self>) -> Self {
+        let error = errors.into_iter().max_by_key(|error| match error {
+            Self::Refused(it) if !it.is_from_proxy() => 2,
+            Self::Unreachable { cause, .. } if *cause != UnreachableCause::Other => 1,
+            _ => 0,
+        });
+        error.unwrap_or_else(no_endpoint_error)
     }
 }
 

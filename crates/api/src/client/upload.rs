@@ -1,10 +1,11 @@
 //! Uploads a file, and fails over if a member stops responding.
 //!
-//! An upload has no total timeout, because its duration depends on the network. A pause does not
+//! An upload has no default timeout, because its duration depends on the network. A pause does not
 //! show that the member is frozen either: a slow link may still be delivering buffered bytes, or the
 //! member may be unpacking an archive. So during a pause, the client checks that the member responds.
 
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use tokio_util::io::{InspectReader, ReaderStream};
 
 use super::error_response::read_error_response;
 use super::transport::error_chain;
-use super::{Client, Error, Member, UnreachableCause, no_endpoint_error};
+use super::{Client, Error, FROZEN_AFTER, Member};
 
 /// The read buffer size.
 const CHUNK_SIZE: usize = 256 << 10;
@@ -34,6 +35,7 @@ impl Client {
             what: format!("failed to read {}: {error}", file.display()),
         };
         let mut errors = Vec::new();
+        let mut deadline = pin!(sleep(self.settings.upload_timeout.unwrap_or(Duration::MAX)));
         for _ in &self.members {
             let Some(member) = self.member() else { break };
             let source = tokio::fs::File::open(file).await.map_err(read_error)?;
@@ -46,15 +48,19 @@ impl Client {
                 biased;
                 outcome = self.send_upload::<T>(member, path, request) => outcome,
                 error = self.wait_for_stall(member, &progress) => Err(error),
+                () = &mut deadline => {
+                    let why = format!("the upload to {} did not finish within the timeout", member.name);
+                    errors.push(self.timeout_error(why));
+                    break;
+                }
             };
             match outcome {
-                Err(error) if allows_failover(&error) => errors.push(error),
+                Err(error) if error.allows_failover() => errors.push(error),
                 outcome => return outcome,
             }
             self.next_member();
         }
-        let error = errors.into_iter().max_by_key(specificity);
-        Err(error.unwrap_or_else(no_endpoint_error))
+        Err(Error::most_specific(errors))
     }
 
     /// Sends one attempt, and reads its response.
@@ -94,16 +100,17 @@ impl Client {
                 () = self.wait_while_responsive(member) => break,
             }
         }
-        Error::Unreachable {
-            tried: self.members.iter().map(|it| it.name.clone()).collect(),
-            cause: UnreachableCause::Other,
-            why: format!("the upload to {} made no progress", member.name),
-        }
+        self.timeout_error(format!("the upload to {} made no progress", member.name))
     }
 
     /// Returns within the timeout if the member stops responding, and otherwise after `PAUSE_MAX`.
     async fn wait_while_responsive(&self, member: &Member) {
-        let (started, interval) = (Instant::now(), self.settings.timeout / 2);
+        let limit = match self.settings.upload_timeout {
+            Some(total) => self.time_per_member(total),
+            None => self.settings.timeout.min(FROZEN_AFTER),
+        };
+        let interval = limit / 2;
+        let started = Instant::now();
         while started.elapsed() < PAUSE_MAX {
             sleep(interval).await;
             let probe = self.request(member, Method::GET, "/whoami");
@@ -118,22 +125,4 @@ impl Client {
 fn body_with_progress(file: tokio::fs::File, progress: Arc<Notify>) -> Body {
     let reader = InspectReader::new(file, move |_: &[u8]| progress.notify_one());
     Body::wrap_stream(ReaderStream::with_capacity(reader, CHUNK_SIZE))
-}
-
-/// Returns whether another member may accept the upload.
-fn allows_failover(error: &Error) -> bool {
-    match error {
-        Error::Unreachable { .. } => true,
-        Error::Refused(it) => it.is_members_own() || it.is_retryable() && it.status != 429,
-        _ => false,
-    }
-}
-
-/// Ranks the members' errors. A member's own response explains more than a failed connection.
-fn specificity(error: &Error) -> u8 {
-    match error {
-        Error::Refused(it) if !it.is_from_proxy() => 2,
-        Error::Unreachable { cause, .. } if *cause != UnreachableCause::Other => 1,
-        _ => 0,
-    }
 }

@@ -99,6 +99,10 @@ async fn run(
     expected: PlanStatus,
     printer: EventPrinter,
 ) -> CommandResult {
+    let deadline = session
+        .globals
+        .timeout
+        .map(|timeout| Instant::now() + timeout.as_duration());
     // A failed or stale response is not conclusive here. `follow` retries such requests.
     if let Ok(initial) = plan_response(session, id).await
         && initial.stale_ms.is_none()
@@ -109,10 +113,6 @@ async fn run(
         );
         return Ok(Exit::NeedsOperator);
     }
-    let deadline = session
-        .globals
-        .timeout
-        .map(|timeout| Instant::now() + timeout.as_duration());
     let timed_out = async {
         match deadline {
             Some(deadline) => sleep_until(deadline).await,

@@ -39,7 +39,12 @@ impl Upload {
 
     /// Stores the upload in `directory` under its digest, if that digest is `expected`.
     pub async fn store(self, directory: &Path, expected: &Digest) -> Result<PathBuf, Error> {
-        let limits = Limits::default();
+        // Unlike a slow download, a slow upload has no other source to move to. Only a stall ends it.
+        let limits = Limits {
+            slowest_rate: 1,
+            deadline: Duration::MAX,
+            ..Limits::default()
+        };
         if self.size > limits.size_max {
             return Err(Error::TooLarge {
                 url: SOURCE_NAME.to_owned(),
@@ -98,5 +103,32 @@ impl ArtifactSource for Upload {
             }
             Ok(())
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Uploads 200 chunks of 100 bytes, with this pause before each.
+    async fn upload(pause: Duration) -> Result<PathBuf, Error> {
+        let chunks = stream::iter(0..200).then(move |_| async move {
+            // The receiver's blocking task keeps the paused clock from advancing automatically.
+            for _ in 0..pause.as_secs() {
+                tokio::time::advance(Duration::from_secs(1)).await;
+            }
+            Ok(Bytes::from_static(&[7; 100]))
+        });
+        let directory = tempfile::tempdir().unwrap();
+        let upload = Upload::new(20_000, chunks.boxed());
+        upload
+            .store(directory.path(), &Digest::of(&[7; 20_000]))
+            .await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_upload_is_stored_and_a_stalled_one_fails() {
+        upload(Duration::from_secs(10)).await.unwrap();
+        upload(Duration::from_secs(100)).await.unwrap_err();
     }
 }

@@ -46,6 +46,7 @@ pub(super) fn local_client(config: &Config, consistency: Option<Consistency>) ->
         consistency,
         reason: None,
         request_key: None,
+        upload_timeout: None,
     };
     Client::new(settings).ok()
 }

@@ -1,0 +1,53 @@
+//! Opens event streams and downloads. The timeout covers the response's head. The caller limits how
+//! long the body may pause.
+
+use reqwest::{Method, Response};
+use tokio::time::timeout;
+
+use super::error_response::read_error_response;
+use super::{Client, Error, Member};
+use crate::journal::JournalCursor;
+
+impl Client {
+    /// Sends a GET request and returns the response with its body unread.
+    pub(super) async fn open(&self, path: &str) -> Result<Response, Error> {
+        self.open_events(path, None).await
+    }
+
+    /// Opens a stream on the first member that serves it, resuming after the cursor `after`.
+    pub(super) async fn open_events(
+        &self,
+        path: &str,
+        after: Option<JournalCursor>,
+    ) -> Result<Response, Error> {
+        let limit = self.time_per_member(self.settings.timeout);
+        let mut errors = Vec::new();
+        for _ in &self.members {
+            let Some(member) = self.member() else { break };
+            match timeout(limit, self.open_on(member, path, after)).await {
+                Ok(Err(error)) if error.allows_failover() => errors.push(error),
+                Ok(outcome) => return outcome,
+                Err(_) => errors.push(self.timeout_error(format!("{} timed out", member.name))),
+            }
+            self.next_member();
+        }
+        Err(Error::most_specific(errors))
+    }
+
+    async fn open_on(
+        &self,
+        member: &Member,
+        path: &str,
+        after: Option<JournalCursor>,
+    ) -> Result<Response, Error> {
+        let mut request = self.request(member, Method::GET, path);
+        if let Some(after) = after {
+            request = request.header("last-event-id", after.to_string());
+        }
+        match request.send().await {
+            Ok(response) if response.status().is_success() => Ok(response),
+            Ok(response) => Err(Error::Refused(read_error_response(response).await)),
+            Err(error) => Err(self.unreachable_error(member, &error)),
+        }
+    }
+}
