@@ -1,4 +1,4 @@
-//! Creates update plans, from a URL or a local file.
+//! Creates plans, and uploads their files.
 
 use std::fs::File;
 use std::io;
@@ -9,13 +9,10 @@ use aegis_updates_api::client::{Client, UploadQuery};
 use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plans::{CreatePlan, PlanRef};
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::plans::spec::Kind;
-use aegis_updates_core::plans::version;
 use aegis_updates_host::storage::digests::digest_of;
 use aegis_updates_host::storage::files::run_blocking;
-use serde_json::json;
 
-use super::{ClusterNode, Error, UpdateOrchestrator, UpdatePlan, nodes};
+use super::{ClusterNode, Error, PlanOptions, UpdateOrchestrator, UpdatePlan, nodes};
 
 impl UpdateOrchestrator {
     /// Makes new plans pause after this many nodes. [`Self::execute_plan`] then returns `plan_paused`,
@@ -58,15 +55,14 @@ impl UpdateOrchestrator {
         sha256: &str,
         nodes: Vec<ClusterNode>,
     ) -> Result<UpdatePlan, Error> {
-        // `pasted` also accepts a whole line of `sha256sum` output.
-        Digest::pasted(sha256)
-            .map_err(|error| Error::new("malformed_sha256", error.to_string()))?;
-        let mut body = self.request(version, &nodes)?;
-        (body.binary_url, body.sha256) = (Some(binary_url.to_owned()), Some(sha256.to_owned()));
-        self.call_blocking(|client| async move {
-            body.nodes = Some(NodeRef::names(nodes::resolve(&client, &nodes).await?));
-            create(&client, &body).await
-        })
+        let options = PlanOptions {
+            version: Some(version.to_owned()),
+            binary_url: Some(binary_url.to_owned()),
+            sha256: Some(sha256.to_owned()),
+            nodes: Some(nodes),
+            ..PlanOptions::default()
+        };
+        super::block_on(|| self.create_plan_with(&options))
     }
 
     /// Uploads a binary, or an archive that contains one, and creates a pending plan for it. The other
@@ -82,46 +78,68 @@ impl UpdateOrchestrator {
         file: impl AsRef<Path>,
         nodes: Vec<ClusterNode>,
     ) -> Result<UpdatePlan, Error> {
-        let (mut body, file) = (self.request(version, &nodes)?, file.as_ref());
-        let path = file.to_owned();
-        let digest = run_blocking(move || hash(&path)).await;
-        let digest = digest
-            .map_err(|why| Error::new("unusable_file", format!("{}: {why}", file.display())))?;
-        let client = self.client()?;
-        body.nodes = Some(NodeRef::names(nodes::resolve(&client, &nodes).await?));
-        let artifact = client
-            .upload_artifact(&digest, &UploadQuery { version: None }, file)
-            .await?;
-        body.binary_url = Some(artifact.binary_url);
-        body.sha256 = Some(artifact.sha256.to_string());
-        body.archive_sha256 = (artifact.sha256 != digest).then(|| digest.to_string());
+        let options = PlanOptions {
+            version: Some(version.to_owned()),
+            file: Some(file.as_ref().to_owned()),
+            nodes: Some(nodes),
+            ..PlanOptions::default()
+        };
+        self.create_plan_with(&options).await
+    }
+
+    /// Creates a pending plan with any of the HTTP API's options. Start it with [`Self::execute_plan`].
+    ///
+    /// This orchestrator's own settings, such as [`Self::soak`], apply if `options` leaves them unset.
+    ///
+    /// # Errors
+    ///
+    /// Returns `malformed_body` if an option is invalid or contradicts another, `unusable_file` if the
+    /// file is unreadable or does not match `sha256`, and otherwise the errors of [`Self::create_plan`].
+    pub async fn create_plan_with(&self, options: &PlanOptions) -> Result<UpdatePlan, Error> {
+        let mut body = self.with_own_settings(options.clone()).request()?;
+        let upload = match &options.file {
+            Some(file) => Some((file, checked_digest(file, options.digest()?).await?)),
+            None => None,
+        };
+        let mut client = self.client()?;
+        if let Some(reason) = &options.reason {
+            client = client.with_reason(reason.clone());
+        }
+        if let Some(nodes) = &options.nodes {
+            body.nodes = Some(NodeRef::names(nodes::resolve(&client, nodes).await?));
+        }
+        if let Some((file, digest)) = upload {
+            let artifact = client
+                .upload_artifact(&digest, &UploadQuery { version: None }, file)
+                .await?;
+            body.binary_url = Some(artifact.binary_url);
+            body.sha256 = Some(artifact.sha256.to_string());
+            body.archive_sha256 = (artifact.sha256 != digest).then(|| digest.to_string());
+        }
         create(&client, &body).await
     }
 
-    /// Validates the arguments, and returns a request without a source or nodes.
-    fn request(&self, version: &str, nodes: &[ClusterNode]) -> Result<CreatePlan, Error> {
-        version::parse_requested(version)
-            .map_err(|error| Error::new("malformed_version", error.to_string()))?;
-        if nodes.is_empty() {
-            return Err(Error::new(
-                "empty_nodes",
-                "the list of nodes is empty".to_owned(),
-            ));
+    fn with_own_settings(&self, mut options: PlanOptions) -> PlanOptions {
+        options.accept_loss.extend_from_slice(&self.accept_loss);
+        options.skip_rehearsal |= self.skip_rehearsal;
+        options.canary = options.canary.or(Some(self.canary));
+        options.deadlines.soak = options.deadlines.soak.or(self.soak);
+        options.window = options.window.or_else(|| self.window.clone());
+        options
+    }
+}
+
+/// Returns the file's digest, and fails if another one is `expected`.
+async fn checked_digest(file: &Path, expected: Option<Digest>) -> Result<Digest, Error> {
+    let unusable = |why: String| Error::new("unusable_file", format!("{}: {why}", file.display()));
+    let path = file.to_owned();
+    let digest = run_blocking(move || hash(&path)).await;
+    let digest = digest.map_err(|why| unusable(why.to_string()))?;
+    match expected {
+        Some(expected) if expected != digest => {
+            Err(unusable(format!("its SHA-256 is {digest}, not {expected}")))
         }
-        let mut strategy = json!({ "canary": self.canary });
-        if let Some(soak) = self.soak {
-            strategy["deadlines"] = json!({ "soak": format!("{}ms", soak.as_millis()) });
-        }
-        if let Some(window) = &self.window {
-            strategy["window"] = json!(window);
-        }
-        Ok(CreatePlan {
-            version: Some(version.to_owned()),
-            accept_loss: self.accept_loss.clone(),
-            skip_rehearsal: self.skip_rehearsal,
-            strategy: Some(strategy),
-            ..CreatePlan::new(Kind::Update)
-        })
+        _ => Ok(digest),
     }
 }
 

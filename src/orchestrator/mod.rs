@@ -27,6 +27,8 @@ mod consensus;
 mod create;
 mod lifecycle;
 mod nodes;
+pub mod options;
+mod remedies;
 mod wait;
 
 use std::fmt;
@@ -41,6 +43,7 @@ use aegis_updates_api::plans::{Execute, PlanResponse, PlanWriteResponse, RollBac
 
 pub use self::consensus::{ClusterStatus, MemberStatus};
 pub use self::lifecycle::{Finding, PlanReport};
+pub use self::options::PlanOptions;
 use self::wait::wait_for_completion;
 pub use crate::connection::Connection;
 use crate::connection::Selector;
@@ -211,38 +214,35 @@ impl UpdateOrchestrator {
     /// Returns `unknown_plan` if the plan does not exist.
     pub fn get_plan(&self, id: &str) -> Result<UpdatePlan, Error> {
         let response: PlanResponse =
-            self.call_blocking(|client| async move { client.plan_status(id).await })?;
+            block_on(|| async { Ok(self.client()?.plan_status(id).await?) })?;
         Ok(response.plan.into())
     }
 
     pub(crate) fn client(&self) -> Result<Client, Error> {
         self.connection.client_with(self.consistency)
     }
+}
 
-    /// Runs one request to completion. It uses a separate thread and runtime, because `block_on`
-    /// panics if the caller is already inside a runtime.
-    fn call_blocking<T, E, F, Fut>(&self, call: F) -> Result<T, Error>
-    where
-        T: Send,
-        E: Into<Error>,
-        F: FnOnce(Client) -> Fut + Send,
-        Fut: Future<Output = Result<T, E>>,
-    {
-        let client = self.client()?;
-        let work = move || -> Result<T, Error> {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build();
-            let runtime = runtime.map_err(|error| Error::new("internal", error.to_string()))?;
-            runtime.block_on(call(client)).map_err(Into::into)
-        };
-        std::thread::scope(|scope| scope.spawn(work).join()).unwrap_or_else(|_| {
-            Err(Error::new(
-                "internal",
-                "the request thread panicked".to_owned(),
-            ))
-        })
-    }
+/// Runs a call to completion. It uses a separate thread and runtime, because Tokio's `block_on`
+/// panics if the caller is already inside a runtime.
+fn block_on<T, Call>(call: impl FnOnce() -> Call + Send) -> Result<T, Error>
+where
+    T: Send,
+    Call: Future<Output = Result<T, Error>>,
+{
+    let work = move || -> Result<T, Error> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build();
+        let runtime = runtime.map_err(|error| Error::new("internal", error.to_string()))?;
+        runtime.block_on(call())
+    };
+    std::thread::scope(|scope| scope.spawn(work).join()).unwrap_or_else(|_| {
+        Err(Error::new(
+            "internal",
+            "the request thread panicked".to_owned(),
+        ))
+    })
 }
 
 impl From<Plan> for UpdatePlan {
@@ -282,9 +282,7 @@ impl From<client::Error> for Error {
             client::Error::NotUnderstood { .. } => "not_understood",
         };
         let detail = match &error {
-            client::Error::Refused(refused) if !refused.body.remedy.is_empty() => {
-                format!("{}; {}", refused.body.error, refused.body.remedy)
-            }
+            client::Error::Refused(refused) => remedies::describe(&refused.body),
             client::Error::Unreachable {
                 cause: UnreachableCause::SocketAccessDenied,
                 ..

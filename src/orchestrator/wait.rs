@@ -7,7 +7,7 @@ use aegis_updates_api::plan::PlanStatus;
 use aegis_updates_api::plans::PlanResponse;
 use tokio::time::{Instant, sleep};
 
-use super::Error;
+use super::{Error, remedies};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long every member may be unavailable. It covers the reboot of a host.
@@ -37,7 +37,8 @@ pub(super) async fn wait_for_completion(client: &Client, id: &str) -> Result<(),
                 .detail
                 .as_deref()
                 .unwrap_or("no reason was recorded; see the journal");
-            return Err(Error::new(code, format!("plan {id}: {detail}")));
+            let detail = remedies::name_options(format!("plan {id}: {detail}"));
+            return Err(Error::new(code, detail));
         }
         sleep(POLL_INTERVAL).await;
     }

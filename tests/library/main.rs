@@ -9,6 +9,7 @@ mod lifecycle;
 mod live_cluster;
 mod maintenance;
 mod offline;
+mod plan_options;
 mod public_items;
 mod rollouts;
 mod snapshot_approvals;
