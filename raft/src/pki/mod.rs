@@ -34,8 +34,9 @@ pub(crate) use self::identity::{CertIdentity, keys_match, parse_identity};
 /// Ten years. A cluster outlives the team that created it, so rotating the CA should be a
 /// deliberate step that no expiry date forces.
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
-/// Certificates are backdated by this much to tolerate clock skew between hosts.
-const CLOCK_SKEW_ALLOWANCE: Duration = Duration::from_secs(3_600);
+/// Certificates are backdated by this much to tolerate clock skew between hosts. A day covers an
+/// issuer whose hardware clock was set to local time, in any zone, and is corrected later.
+const CLOCK_SKEW_ALLOWANCE: Duration = Duration::from_secs(86_400);
 /// The time that an operator has to replace an expired CA. See `Authority::reissue`.
 const GRACE_PERIOD: Duration = Duration::from_secs(7 * 86_400);
 
