@@ -10,6 +10,7 @@ use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::limits::CLOCK_SKEW_MAX;
 use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_raft::store::{ClockReading, HostClock, SystemClock};
+use aegis_updates_server::control::service::PlanningService as _;
 use aegis_updates_testbed::chaos::harness::helpers::healthy_sample;
 
 use super::support::{TestCluster, create_token, eventually};
@@ -50,6 +51,26 @@ pub fn sample() -> Sample {
         disk_free_bytes: 1,
         ..healthy_sample()
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clock_ahead_is_reported_until_the_hosts_catch_up() {
+    let mut cluster = TestCluster::with_three_voters().await;
+    cluster.start_sampling();
+    // The second offset leaves the hosts' clocks wrong, so only the passing time ends the report.
+    for (ahead_ms, is_reported) in [(-3 * 3_600_000, true), (-15_000, false)] {
+        for member in &cluster.members {
+            member.clock.ahead_ms.store(ahead_ms, Ordering::Relaxed);
+        }
+        eventually("the report follows the hosts' clocks", async || {
+            let Ok(waits) = cluster.member_service(1).explain().await else {
+                return false;
+            };
+            waits.iter().any(|wait| wait.code == "clock_ahead") == is_reported
+        })
+        .await;
+    }
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -63,9 +63,10 @@ pub fn follow_suggestions(world: &mut World, mut first: Option<String>) -> Resul
     let mut deadline_ms = world.now + REPORT_TIMEOUT_MS;
     loop {
         let waits = explain_on_leader(world)?;
+        // The hosts' clocks stay wrong after the faults end. The nodes must recover regardless.
         let needs_operator = waits
             .iter()
-            .filter(|wait| wait.kind == WaitKind::NeedsPerson);
+            .filter(|wait| wait.kind == WaitKind::NeedsPerson && wait.code != "clock_ahead");
         let needs_operator: Vec<&Wait> = needs_operator.collect();
         if needs_operator.is_empty() {
             // A flapping database is only reported during its unhealthy phases.

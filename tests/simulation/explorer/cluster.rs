@@ -211,6 +211,7 @@ impl Model {
             membership_changing: false,
             voters: (0..HOSTS).map(voter).collect(),
             hosts: (0..HOSTS).map(host).collect(),
+            ..ClusterView::default()
         }
     }
 

@@ -2,10 +2,12 @@
 //! rollback of a revoked release, or a rolling update to the newest signed one. Neither starts
 //! unless every node is healthy.
 
-use crate::base::ids::NodeName;
+use super::clock;
+use crate::base::ids::{NodeName, PlanId};
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Sample};
 use crate::policy::Reason;
+use crate::state_machine::commands::release::roll_back_revoked::RollbackTiming;
 use crate::state_machine::commands::release::{roll_back_revoked, roll_newest};
 use crate::state_machine::commands::{Command, RollBackRevoked, RollNewest};
 use crate::state_machine::plan_start::check_ready_to_start;
@@ -13,10 +15,13 @@ use crate::state_machine::state::State;
 
 /// Returns the automatic rollback or roll that can start now. A rollback takes priority.
 pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
-    let rollback = roll_back_revoked::due(state).map(|(plan, _)| RollBackRevoked { plan: plan.id });
+    let can_open_window = clock::check(state, view).is_ok();
+    let rollback = roll_back_revoked::due(state)
+        .filter(|(plan, _)| can_open_window || rolls_back_immediately(state, plan.id))
+        .map(|(plan, _)| RollBackRevoked { plan: plan.id });
     let roll = || {
         let sha256 = roll_newest::due(state)?.sha256;
-        Some(Command::RollNewest(RollNewest { sha256 }))
+        can_open_window.then_some(Command::RollNewest(RollNewest { sha256 }))
     };
     let command = rollback.map(Command::RollBackRevoked).or_else(roll)?;
     let names = state.nodes.keys().cloned().collect();
@@ -25,6 +30,12 @@ pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
         .next()
         .is_none()
         .then_some(command)
+}
+
+/// Returns whether a node of this update is rolled back regardless of the window.
+fn rolls_back_immediately(state: &State, update: PlanId) -> bool {
+    roll_back_revoked::pending_rollbacks(state)
+        .any(|(plan, _, timing)| plan.id == update && timing == RollbackTiming::Immediately)
 }
 
 /// Returns a reason for each node that prevents an automatic start because it is unhealthy,

@@ -9,7 +9,7 @@ use crate::base::ids::MemberId;
 use crate::base::limits::QUORUM_ACK_AGE_MAX;
 use crate::base::quorum_math::majority;
 use crate::data::carry::AWAITS_UNSEALING;
-use crate::decision::{group_problems, group_quorum, order, quorum, recovery, replication};
+use crate::decision::{clock, group_problems, group_quorum, order, quorum, recovery, replication};
 use crate::fleet::intent::Evidence;
 use crate::fleet::node::Node;
 use crate::fleet::view::ClusterView;
@@ -28,6 +28,11 @@ pub fn for_update(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
         blocked.extend(members(state, view, node).err());
     }
     blocked.extend(gates::for_update(state, &fresh_health(view), plan, node));
+    if let Err(closed) = clock::check_window(state, view, plan) {
+        // The replicated check would forecast the window's opening by the wrong clock.
+        blocked.retain(|other| other.gate != Gate::Window);
+        blocked.push(closed);
+    }
     blocked.extend(membership(state, view, plan, node).err());
     blocked.extend(quorum::check_database_quorum(state, view, plan).err());
     blocked.extend(safe_to_stop(view, node).err());

@@ -14,6 +14,7 @@
 
 pub mod automatic;
 pub mod ca_rotation;
+pub(crate) mod clock;
 pub mod decide;
 mod down_hosts;
 pub mod gates;

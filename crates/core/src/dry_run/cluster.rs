@@ -188,13 +188,15 @@ impl Simulation {
             let caught_up = host.is_some_and(|host| !host.is_unreachable(self.now_ms));
             (*member, Voter { caught_up })
         };
+        let clock = |member: &MemberId| (*member, self.state.head.clock.wall_ms);
         ClusterView {
             local_member: Some(self.leader),
             is_leader: self.state.head.term.opened,
             term: self.state.head.term.number,
             quorum_ack_age: Some(Millis(0)),
             membership_changing: false,
-            voters: voters.map(voter).collect(),
+            voters: voters.clone().map(voter).collect(),
+            clocks: voters.map(clock).collect(),
             hosts: hosts
                 .map(|(name, host)| (name.clone(), self.host_view(host)))
                 .collect(),

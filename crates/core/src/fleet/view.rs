@@ -213,6 +213,8 @@ pub struct ClusterView {
     pub membership_changing: bool,
     /// The configured voters and their replication status.
     pub voters: BTreeMap<MemberId, Voter>,
+    /// The wall clock of each voter that reported it recently, in Unix milliseconds.
+    pub clocks: BTreeMap<MemberId, u64>,
     pub hosts: BTreeMap<NodeName, Host>,
 }
 

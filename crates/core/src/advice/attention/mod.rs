@@ -86,6 +86,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     waits.extend(mixed_versions_wait(state, view));
     waits.extend(data_advice::pending_waits(view));
     waits.extend(failed_rollback_wait(state, view));
+    waits.extend(super::clock::wait(state, view));
     waits.extend(new_release_wait(state, view));
     waits.extend(settings_wait(state, view));
     waits.extend(observe_only_wait(state));

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use super::fixture::{Fixture, PLAN};
+use super::fixture::{Fixture, NOW, PLAN};
 use crate::advice::attention::explain;
 use crate::base::digest::Digest;
 use crate::base::ids::PlanId;
@@ -18,11 +18,9 @@ use crate::plans::plan::Status;
 use crate::plans::spec::Release;
 use crate::releases::quarantine::{Cause, Quarantine};
 use crate::releases::repository::{Advice, Dispute, Metadata, Repository};
+use crate::scopes::{RollbackPreference, Scope};
 use crate::state_machine::commands::release::update_metadata::change_facts;
 use crate::state_machine::commands::{Command, QuarantineRelease, UpdateMetadata};
-
-/// 18 November 2026, a Wednesday, at 11:06 UTC.
-const NOW: u64 = 1_795_000_000_000;
 
 /// Returns an idle cluster on 1.1.0 whose repository offers 1.2.0. Without a `window`, automatic
 /// plans are disabled. `daily 00:00-00:00` is always open.
@@ -282,6 +280,33 @@ fn revoked_release_rolls_back_once_inside_window() {
         !starts_rollback(&fixture),
         "the rollback is attempted only once"
     );
+}
+
+#[test]
+fn automatic_plans_wait_until_the_hosts_reach_the_cluster_time() {
+    let window = Some("wed 11:00-12:00");
+    for mut fixture in [idle_cluster(window), cluster_on_revoked_release(window)] {
+        fixture.set_clocks(&[NOW - 3_600_000; 3]);
+        assert_eq!(fixture.decide().proposal, None);
+        fixture.set_clocks(&[NOW]);
+        assert_eq!(fixture.decide().proposal, None);
+        fixture.set_clocks(&[NOW; 3]);
+        assert!(fixture.decide().proposal.is_some());
+    }
+}
+
+#[test]
+fn immediate_rollback_ignores_the_clocks() {
+    let mut fixture = cluster_on_revoked_release(None);
+    fixture.set_clocks(&[NOW - 3_600_000; 3]);
+    fixture.state.scopes.insert(Scope {
+        name: "all".parse().unwrap(),
+        nodes: fixture.state.nodes.keys().cloned().collect(),
+        approvers: BTreeSet::new(),
+        rollback: Some(RollbackPreference::Automatic),
+    });
+    let proposal = fixture.decide().proposal;
+    assert!(matches!(proposal, Some(Command::RollBackRevoked(_))));
 }
 
 #[test]

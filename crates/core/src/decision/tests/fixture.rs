@@ -22,9 +22,12 @@ use crate::plans::spec::{Binary, Kind, Release};
 use crate::plans::strategy::Strategy;
 use crate::state_machine::apply::apply;
 use crate::state_machine::commands::{Command, Settings};
+use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Cluster, State, Term};
 use crate::state_machine::submission::{Position, Submission};
 
+/// 18 November 2026, a Wednesday, at 11:06 UTC.
+pub const NOW: u64 = 1_795_000_000_000;
 pub const TERM: u64 = 7;
 pub const PLAN: PlanId = PlanId(1);
 /// How long too few databases may be serving before a loss of quorum is declared.
@@ -65,6 +68,7 @@ impl Fixture {
             state.head.membership.voters.insert(member);
             state.head.membership.members.insert(member);
             view.voters.insert(member, Voter { caught_up: true });
+            view.clocks.insert(member, NOW);
             view.hosts.insert(name.clone(), reachable_host(true));
             state.nodes.insert(node(number));
         }
@@ -84,6 +88,10 @@ impl Fixture {
 
     /// Applies a command from the leader, one second after the previous entry.
     pub fn commit(&mut self, command: Command) {
+        self.try_commit(command).unwrap();
+    }
+
+    pub(crate) fn try_commit(&mut self, command: Command) -> Result<(), Refusal> {
         let position = Position {
             index: self.state.head.applied + 1,
             term: TERM,
@@ -92,7 +100,7 @@ impl Fixture {
         let submission = Submission {
             elapsed_ms: 1_000,
             run_ms: None,
-            wall_ms: 1_795_000_000_000,
+            wall_ms: NOW,
             actor: Principal::Member {
                 member: MemberId(1),
             },
@@ -101,7 +109,12 @@ impl Fixture {
             command,
         };
         let outcome = apply(&mut self.state, position, &submission);
-        assert!(outcome.result.is_ok(), "{:?}", outcome.result);
+        outcome.result.map(drop)
+    }
+
+    /// Sets the clocks of `n1`, `n2` and so on. The remaining clocks become unknown.
+    pub(crate) fn set_clocks(&mut self, clocks: &[u64]) {
+        self.view.clocks = (1..).map(MemberId).zip(clocks.iter().copied()).collect();
     }
 
     /// Returns the node that gets the next grant, or `None` if the decision is not a grant.

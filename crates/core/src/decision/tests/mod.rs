@@ -7,6 +7,7 @@ mod fixture;
 mod permit;
 
 mod attention;
+mod clock;
 mod data_advice;
 mod gates;
 

@@ -3,6 +3,8 @@
 //! The cluster's time is the latest time that a majority of the voters has reached, so a minority
 //! with wrong clocks cannot move it.
 
+use std::collections::BTreeMap;
+
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
 use aegis_updates_core::state_machine::state::State;
@@ -49,20 +51,32 @@ impl SampleStore {
         (me, own_ms): (MemberId, u64),
         now: Instant,
     ) -> Option<u64> {
+        let mut clocks = self.voter_clocks(term, state, now);
+        if state.head.membership.voters.contains(&me) {
+            clocks.insert(me, own_ms);
+        }
+        wall_clock::stamp_ms(state, clocks.into_values().collect())
+    }
+
+    /// Returns the wall clock at `now` of each voter that has reported it recently.
+    pub(super) fn voter_clocks(
+        &self,
+        term: u64,
+        state: &State,
+        now: Instant,
+    ) -> BTreeMap<MemberId, u64> {
         let samples = self.lock();
         let term_samples = samples
             .as_ref()
             .filter(|term_samples| term_samples.term == term);
         let reading = |voter: &MemberId| {
-            if *voter == me {
-                return Some(own_ms);
-            }
             let (at, wall_ms) = term_samples?.clocks.get(voter)?;
             let age = now.saturating_duration_since(*at);
-            (age <= HEALTH_AGE_MAX.as_duration()).then(|| wall_ms.saturating_add(millis(age)))
+            let wall_ms = wall_ms.saturating_add(millis(age));
+            (age <= HEALTH_AGE_MAX.as_duration()).then_some((*voter, wall_ms))
         };
         let voters = state.head.membership.voters.iter();
-        wall_clock::stamp_ms(state, voters.filter_map(reading).collect())
+        voters.filter_map(reading).collect()
     }
 }
 

@@ -226,6 +226,7 @@ impl SampleStore {
             quorum_ack_age: consensus.quorum_ack_age.map(|age| Millis(millis(age))),
             membership_changing: consensus.membership_changing,
             voters: voters(consensus),
+            clocks: self.voter_clocks(consensus.term, state, Instant::now()),
             hosts,
         });
         cached_view.clone()

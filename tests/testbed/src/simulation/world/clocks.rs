@@ -3,6 +3,7 @@
 //! enforces.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
@@ -37,6 +38,13 @@ impl World {
     /// Returns the wall time that a leader stamps on an entry. As in the real daemon, it is the
     /// latest time that a majority of the voters' clocks have reached.
     pub fn cluster_wall_ms(&self, id: MemberId) -> u64 {
+        let state = &self.member(id).state;
+        wall_clock::stamp_ms(state, self.voter_clocks(id).into_values().collect())
+            .unwrap_or(state.head.clock.wall_ms)
+    }
+
+    /// Returns the voters' clocks, as far as this leader knows them.
+    pub(super) fn voter_clocks(&self, id: MemberId) -> BTreeMap<MemberId, u64> {
         let member = self.member(id);
         let clock_of = |voter: &MemberId| {
             if *voter == id {
@@ -46,10 +54,10 @@ impl World {
             let age_ms = self.now - at_ms;
             (age_ms <= HEALTH_AGE_MAX.0).then_some(wall_ms + age_ms)
         };
-        let head = &member.state.head;
-        let voters = &head.membership.voters;
-        wall_clock::stamp_ms(&member.state, voters.iter().filter_map(clock_of).collect())
-            .unwrap_or(head.clock.wall_ms)
+        let voters = member.state.head.membership.voters.iter();
+        voters
+            .filter_map(|voter| Some((*voter, clock_of(voter)?)))
+            .collect()
     }
 
     /// Updates the oracle's bound when a leader appends. No timestamp may exceed the time that a

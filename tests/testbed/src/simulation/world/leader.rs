@@ -239,6 +239,7 @@ impl World {
             quorum_ack_age: Some(Millis(self.now - leadership.acknowledged_ms)),
             membership_changing: head.membership.is_changing(),
             voters: head.membership.voters.iter().map(voter).collect(),
+            clocks: self.voter_clocks(id),
             hosts,
         }
     }
