@@ -31,7 +31,7 @@ use super::plan::{Direction, Plan, PlanNode, PlanStatus};
 use super::problem::Problem;
 use crate::member;
 use crate::member::PreviewNode;
-use crate::schema::{Lifetime, Url, Version};
+use crate::schema::{Lifetime, Url, Version, WrittenPlan};
 
 /// A request to create a plan. Field names are compatible with Aegis's built-in updater.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
@@ -189,7 +189,7 @@ pub struct PlanResponse {
 /// its `id`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PlanWriteResponse {
-    #[schema(value_type = Object)]
+    #[schema(value_type = WrittenPlan)]
     pub plan: PlanRef,
 }
 

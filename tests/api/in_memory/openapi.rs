@@ -77,6 +77,50 @@ fn collect_references(value: &Value, references: &mut Vec<String>) {
     }
 }
 
+/// Generators drop a model whose field defaults to an object, and send other defaults explicitly.
+#[tokio::test]
+async fn defaults_appear_only_in_descriptions() {
+    let document = document().await;
+    let defaults = find(&document, "", |schema| schema.get("default").is_some());
+    assert!(defaults.is_empty(), "{defaults:#?}");
+    let soak = &document["components"]["schemas"]["Deadlines"]["properties"]["soak"];
+    assert_eq!(soak["description"], r#"Default: `"30s"`."#);
+}
+
+/// A generated client cannot name the fields of an untyped object.
+#[tokio::test]
+async fn only_open_ended_fields_are_untyped() {
+    let document = document().await;
+    let mut untyped = find(&document["components"]["schemas"], "", |schema| {
+        let has_any = |keywords: &[&str]| keywords.iter().any(|name| schema.get(name).is_some());
+        if schema["type"] == "object" || schema["type"][0] == "object" {
+            !has_any(&["properties", "additionalProperties"])
+        } else {
+            !has_any(&["type", "$ref", "oneOf", "allOf"])
+        }
+    });
+    untyped.retain(|pointer| {
+        let mut segments = pointer.rsplit('/');
+        segments.next() == Some("items") || segments.next() == Some("properties")
+    });
+    assert_eq!(
+        untyped,
+        ["/Problem/properties/details", "/Record/properties/fact"]
+    );
+}
+
+/// Returns the JSON pointer of each value in `value` that satisfies `predicate`.
+fn find(value: &Value, pointer: &str, predicate: fn(&Value) -> bool) -> Vec<String> {
+    let mut found = Vec::from_iter(predicate(value).then(|| pointer.to_owned()));
+    for (name, field) in value.as_object().into_iter().flatten() {
+        found.extend(find(field, &format!("{pointer}/{name}"), predicate));
+    }
+    for (index, element) in value.as_array().into_iter().flatten().enumerate() {
+        found.extend(find(element, &format!("{pointer}/{index}"), predicate));
+    }
+    found
+}
+
 /// The document is served without authentication, so it must not reveal the version.
 #[tokio::test]
 async fn document_omits_product_version() {

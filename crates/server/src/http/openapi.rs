@@ -22,7 +22,7 @@ use utoipa::openapi::path::{
 };
 use utoipa::openapi::request_body::{RequestBody, RequestBodyBuilder};
 use utoipa::openapi::response::ResponseBuilder;
-use utoipa::openapi::schema::{ComponentsBuilder, Object, ObjectBuilder, Type};
+use utoipa::openapi::schema::{ComponentsBuilder, Object, ObjectBuilder, OneOfBuilder, Type};
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{InfoBuilder, OpenApi, OpenApiBuilder, Paths, RefOr, Required, Schema};
 
@@ -125,7 +125,32 @@ fn schemas() -> Schemas {
             add_success_field(body_schema);
         }
     }
+    schemas.values_mut().for_each(move_defaults_to_descriptions);
     schemas
+}
+
+/// Replaces each `default` keyword that `#[serde(default)]` produces with a sentence.
+///
+/// Generators drop a model whose field defaults to an object. They also send every other default
+/// explicitly, which differs from omitting the field: an edit of one deadline would reset the rest.
+fn move_defaults_to_descriptions(schema: &mut RefOr<Schema>) {
+    let (default, description) = match schema {
+        RefOr::T(Schema::Object(object)) => {
+            let fields = object.properties.values_mut();
+            fields.for_each(move_defaults_to_descriptions);
+            (object.default.take(), &mut object.description)
+        }
+        RefOr::T(Schema::Array(array)) => (array.default.take(), &mut array.description),
+        RefOr::T(Schema::OneOf(one_of)) => (one_of.default.take(), &mut one_of.description),
+        _ => return,
+    };
+    // An object's defaults are described on its own fields.
+    if let Some(default) = default.filter(|value| !value.is_null() && !value.is_object()) {
+        *description = Some(match description.take() {
+            Some(text) => format!("{text} Default: `{default}`."),
+            None => format!("Default: `{default}`."),
+        });
+    }
 }
 
 /// Adds the `success` field, which `api::Success` puts in every JSON response.
@@ -230,7 +255,14 @@ fn body(route: &Route, schemas: &Schemas) -> Option<RequestBody> {
 }
 
 fn response(status: u16, body_schema: SchemaRef, content_type: &str) -> ResponseBuilder {
-    let content = ContentBuilder::new().schema(Some(body_schema.reference()));
+    let mut schema = body_schema.reference();
+    if ![JSON, BYTES].contains(&content_type) {
+        // A generated client that cannot split a stream into items returns the body as text.
+        let text = ObjectBuilder::new().schema_type(Type::String);
+        let item_or_text = OneOfBuilder::new().item(schema).item(text);
+        schema = RefOr::T(Schema::OneOf(item_or_text.build()));
+    }
+    let content = ContentBuilder::new().schema(Some(schema));
     let status = StatusCode::from_u16(status).unwrap_or_default();
     ResponseBuilder::new()
         .description(status.canonical_reason().unwrap_or_default())

@@ -6,6 +6,7 @@
 
 use aegis_updates_api::plan::PlanStatus;
 use aegis_updates_api::plans::{PlanRef, PlanWriteResponse};
+use aegis_updates_api::schema::WrittenPlan;
 use axum::body::Body;
 use axum::http::{Response, StatusCode};
 use serde::Serialize;
@@ -28,7 +29,7 @@ struct ExecuteResponseBody {
     message: String,
     /// Null unless `success` is false.
     error: Option<String>,
-    #[schema(value_type = Object)]
+    #[schema(value_type = WrittenPlan)]
     plan: PlanRef,
 }
 
