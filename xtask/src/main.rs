@@ -24,9 +24,11 @@ mod simulate;
 mod suites;
 mod test;
 
+mod apt_locks;
 mod cargo_metadata;
 mod databases;
 mod old_etcd;
+mod openapi_typescript;
 mod packages;
 mod pm2;
 mod promtool;

@@ -9,6 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::apt_locks;
 use crate::shell::{Failure, cargo, log, run, succeeds};
 
 /// A program's name or a file's absolute path, and the package that provides it.
@@ -142,7 +143,7 @@ pub fn install_missing(tools: &[Tool]) -> Result<(), Failure> {
                 packages.join(" ")
             ));
             install(&packages, is_installed("systemctl"), |words| {
-                run(as_root(through_sudo).args(words))
+                apt_locks::run_when_free(|| as_root(through_sudo, words))
             })
         }
         Decision::NameMissing { names } => Err(Failure(format!(
@@ -245,16 +246,15 @@ fn decide(machine: &Machine) -> Decision {
     }
 }
 
-/// Returns a command that runs its arguments as root.
-fn as_root(through_sudo: bool) -> Command {
+/// Returns a command that runs `words` as root.
+fn as_root(through_sudo: bool, words: &[&str]) -> Command {
     let mut command = Command::new(if through_sudo { "sudo" } else { "env" });
     if through_sudo {
         command.arg("-n");
     } else {
         command.arg("DEBIAN_FRONTEND=noninteractive");
     }
-    // Keep apt's output off stdout, which is reserved for results.
-    command.stdout(std::io::stderr());
+    command.args(words);
     command
 }
 

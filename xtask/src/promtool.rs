@@ -28,7 +28,8 @@ pub fn program() -> Result<PathBuf, Failure> {
 }
 
 fn unpack(scratch: &Path, program: &Path) -> Result<(), Failure> {
-    // Private package lists need no root, and the machine's own may be missing or outdated.
+    // Private package lists need neither root nor apt's shared locks, and the machine's own may be
+    // missing or outdated.
     let lists = scratch.join("lists");
     fs::create_dir_all(lists.join("partial")).map_err(error_at(lists.display()))?;
     let apt_get = || {

@@ -3,6 +3,8 @@
 //!
 //! `tests/fuzz` runs the API fuzzer schemathesis against a live daemon, and python-tuf checks that
 //! our release repositories interoperate with another implementation of The Update Framework (TUF).
+//! `tests/e2e/generated_clients` runs openapi-python-client.
+//!
 //! `python.txt` pins the versions. If the installation fails, only those tests fail.
 
 use std::fs;

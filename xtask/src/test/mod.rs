@@ -14,7 +14,7 @@ use aegis_updates_rocksdb_build::cache_home;
 
 use crate::setup::BuildEnv;
 use crate::shell::{Failure, capture_stdout, log, run};
-use crate::{old_etcd, packages, promtool, real_aegis, selection, setup};
+use crate::{old_etcd, openapi_typescript, packages, promtool, real_aegis, selection, setup};
 
 /// The packages whose unit tests need no RocksDB.
 const EARLY_PACKAGES: [&str; 4] = [
@@ -107,8 +107,8 @@ fn prepare_real_level() -> Result<(), Failure> {
     }
     log(format!(
         "if they are missing, these are installed into {}: aegis-server {} and {} (crates.io), \
-         an older etcd (conda-forge), PM2, ESLint and TypeScript (npm), promtool (Debian) and \
-         xtask/python.txt (PyPI)",
+         an older etcd (conda-forge), PM2, ESLint, TypeScript and openapi-typescript (npm), \
+         promtool (Debian) and xtask/python.txt (PyPI)",
         cache_home()?.join("aegis-updates").display(),
         real_aegis::OLD,
         real_aegis::NEW,
@@ -128,5 +128,6 @@ fn real_env() -> Result<BuildEnv, Failure> {
     build_env.add_program(real_aegis::ENV_VAR, Some(servers));
     build_env.add_program(promtool::ENV_VAR, Some(promtool::program()?));
     build_env.add_program(old_etcd::ENV_VAR, old_etcd::program());
+    build_env.add_program(openapi_typescript::ENV_VAR, openapi_typescript::modules());
     Ok(build_env)
 }
