@@ -9,6 +9,7 @@
 //!
 //! The testbed's `stage` module has the helpers that most tests share.
 
+mod http_page;
 mod signed_repository;
 
 mod roll_under_load;
@@ -30,6 +31,7 @@ mod diverged_history;
 mod endurance;
 mod etcd;
 mod findings;
+mod generated_clients;
 mod hard_fork;
 mod host_setups;
 mod inputs;

@@ -9,6 +9,7 @@ mod advice;
 mod dead_host;
 mod departure;
 pub mod host;
+mod http_api;
 mod interrupted_stop;
 mod mishaps;
 mod power_cuts;
