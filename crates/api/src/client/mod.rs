@@ -42,8 +42,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The client gives up if no member has accepted a connection after this long. The cluster is down
 /// or the addresses are wrong, and since nothing was sent, failing early is safe.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
-/// An upload or a stream moves on from a member that has not responded for this long.
-const FROZEN_AFTER: Duration = Duration::from_secs(10);
 /// How long the client remembers that there was no leader. After this, an election may have
 /// finished.
 const LEADERLESS_TTL: Duration = Duration::from_secs(5);
@@ -468,7 +466,7 @@ impl Client {
     /// Returns how long to wait for a member's response, so that every member is tried within `total`.
     fn time_per_member(&self, total: Duration) -> Duration {
         let members = u32::try_from(self.members.len()).unwrap_or(u32::MAX);
-        FROZEN_AFTER.min(total / members.max(1))
+        total / members.max(1)
     }
 
     fn timeout_error(&self, why: String) -> Error {

@@ -5,7 +5,7 @@ use reqwest::{Method, Response};
 use tokio::time::timeout;
 
 use super::error_response::read_error_response;
-use super::{Client, Error, Member};
+use super::{CONNECT_TIMEOUT, Client, Error, Member};
 use crate::journal::JournalCursor;
 
 impl Client {
@@ -20,7 +20,8 @@ impl Client {
         path: &str,
         after: Option<JournalCursor>,
     ) -> Result<Response, Error> {
-        let limit = self.time_per_member(self.settings.timeout);
+        let total = self.settings.timeout;
+        let limit = self.time_per_member(total).max(CONNECT_TIMEOUT.min(total));
         let mut errors = Vec::new();
         for _ in &self.members {
             let Some(member) = self.member() else { break };

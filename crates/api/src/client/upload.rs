@@ -17,7 +17,7 @@ use tokio_util::io::{InspectReader, ReaderStream};
 
 use super::error_response::read_error_response;
 use super::transport::error_chain;
-use super::{Client, Error, FROZEN_AFTER, Member};
+use super::{Client, Error, Member};
 
 /// The read buffer size.
 const CHUNK_SIZE: usize = 256 << 10;
@@ -107,7 +107,7 @@ impl Client {
     async fn wait_while_responsive(&self, member: &Member) {
         let limit = match self.settings.upload_timeout {
             Some(total) => self.time_per_member(total),
-            None => self.settings.timeout.min(FROZEN_AFTER),
+            None => self.settings.timeout,
         };
         let interval = limit / 2;
         let started = Instant::now();
