@@ -223,6 +223,13 @@ impl From<Error> for Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Client(Error::Unreachable {
+                cause: UnreachableCause::UploadTimedOut,
+                why,
+                ..
+            }) => {
+                write!(f, "error: {why}\n  help: raise `--timeout`, or omit it")
+            }
             Self::Client(error) => {
                 write!(f, "error: {error}")?;
                 let remedy = match error {

@@ -14,6 +14,8 @@ pub enum UnreachableCause {
     InvalidCertificate,
     /// The member responded in another protocol, as a TLS listener does to a plain request.
     NotHttp,
+    /// The upload was still running at `Settings::upload_timeout`.
+    UploadTimedOut,
     Other,
 }
 

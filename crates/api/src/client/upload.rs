@@ -17,7 +17,7 @@ use tokio_util::io::{InspectReader, ReaderStream};
 
 use super::error_response::read_error_response;
 use super::transport::error_chain;
-use super::{Client, Error, Member};
+use super::{Client, Error, Member, UnreachableCause};
 
 /// The read buffer size.
 const CHUNK_SIZE: usize = 256 << 10;
@@ -50,7 +50,11 @@ impl Client {
                 error = self.wait_for_stall(member, &progress) => Err(error),
                 () = &mut deadline => {
                     let why = format!("the upload to {} did not finish within the timeout", member.name);
-                    errors.push(self.timeout_error(why));
+                    errors.push(Error::Unreachable {
+                        tried: vec![member.name.clone()],
+                        cause: UnreachableCause::UploadTimedOut,
+                        why,
+                    });
                     break;
                 }
             };

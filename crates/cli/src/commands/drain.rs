@@ -86,9 +86,10 @@ pub async fn drain(session: &Session, args: DrainArgs) -> CommandResult {
             "`--wait` cannot ask for confirmation; add `--yes`",
         ));
     }
+    let started = Instant::now();
     // Fail now if the node does not exist, instead of waiting indefinitely.
     session.client.node(&node).await?;
-    let (started, mut last_reason) = (Instant::now(), None);
+    let mut last_reason = None;
     loop {
         // Retry if a safety check blocks the preview (`NotConfirmed`) or another plan started
         // first. `false`: do not detach.

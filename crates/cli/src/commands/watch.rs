@@ -312,7 +312,12 @@ async fn read_events(
                     outage = Outage::default();
                 }
             }
-            Err(error) => outage.tolerate(error)?,
+            Err(error) => {
+                if outage.0.is_none() && matches!(error, Error::Unreachable { .. }) {
+                    note!("no member responds; retrying. This does not stop {id}");
+                }
+                outage.tolerate(error)?;
+            }
         }
         if let Ok(plan_response) = plan_response(session, id).await
             && !is_running(&plan_response.plan)
