@@ -117,7 +117,11 @@ async fn findings_come_before_the_first_drain() {
     .await;
     assert_eq!(count(&cluster, "drain"), 0);
     let status = run_cli(&cluster, "n1", &["status"]).await;
-    assert_output(&status, 0, &["found that a rollback would lose data"]);
+    assert_output(
+        &status,
+        0,
+        &["found that requests would fail or a rollback would lose data"],
+    );
     let rehearsals = count(&cluster, "rehearse");
     converse(&cluster, &one_node, &[(QUESTION, "y\n")], 0).await;
     assert_eq!(count(&cluster, "rehearse"), rehearsals);

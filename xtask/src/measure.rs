@@ -12,6 +12,7 @@ const BENCHMARKS: &str = "  failover [--frozen] [--count N]
   away [--count N]
   away-large [--count N]
   away-pm2 [--count N]
+  away-secrets [--count N]
   direct
   conversion
   idle [--seconds N]
@@ -21,7 +22,8 @@ const BENCHMARKS: &str = "  failover [--frozen] [--count N]
   history
   page
   crowd [--minutes N]
-Benchmarks that run real daemons accept --program FILE to measure another build.";
+Benchmarks that run real daemons accept --program FILE to measure another build.
+The `away` benchmarks also measure the builds in BASELINES=/PATH:/PATH, in the same rounds.";
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     let usage = || {

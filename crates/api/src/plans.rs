@@ -85,8 +85,8 @@ pub struct CreatePlan {
     /// End the plan after the rehearsal. It is then `Cancelled`, or `Failed` if data would be lost.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rehearse_only: bool,
-    /// Pause before the first node if the rehearsal finds that a rollback would lose data. Requires
-    /// cluster version 3.
+    /// Pause before the first node if the rehearsal finds that requests would fail or that a rollback
+    /// would lose data. Requires cluster version 3.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub review: bool,
     /// Restore the models in `accept_loss` from this data-directory copy. Requires a restart of

@@ -4,6 +4,7 @@
 //! are evaluated for its first node. The preview lists the nodes in waves, the groups that are
 //! updated together, along with cautions, which are warnings that do not block the plan.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use aegis_updates_core::access::principal::Principal;
@@ -15,6 +16,7 @@ use aegis_updates_core::decision::{gates, handoff, order};
 use aegis_updates_core::fleet::node::Node;
 use aegis_updates_core::fleet::view::{ClusterView, Liveness};
 use aegis_updates_core::plans::balancer_waits::{BalancerWait, optional_under};
+use aegis_updates_core::plans::estimate::{self, Pace};
 use aegis_updates_core::plans::origins;
 use aegis_updates_core::plans::spec::{Release, Spec};
 use aegis_updates_core::plans::strategy::{Order, Strategy};
@@ -68,6 +70,12 @@ pub fn predict(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
         cautions.extend(node.handover_warning.clone());
     }
     let nodes_to_update = waves.iter().flatten().filter(|node| !node.already_there);
+    let paces = Vec::from_iter(nodes_to_update.map(|it| {
+        let sample = view.fresh_sample(&it.node);
+        sample.map_or_else(Pace::default, |it| it.remarks.pace())
+    }));
+    // `deduct_skipped_waits` accounts for these, once the hosts have been asked.
+    let skipped = BTreeSet::new();
     Preview {
         handoff_to: target
             .and_then(|member| state.node_of_member(member))
@@ -75,9 +83,13 @@ pub fn predict(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
         min_available: strategy.min_available_of(state.nodes.len()),
         cautions,
         binary_path: None,
-        takes_ms: strategy
-            .estimate_duration(nodes_to_update.count(), &strategy.deadlines)
-            .0,
+        takes_ms: estimate::duration(
+            &paces,
+            strategy.max_unavailable,
+            &strategy.deadlines,
+            &skipped,
+        )
+        .0,
         waves,
         blocked,
         refused: attempt.refused,

@@ -82,7 +82,8 @@ pub fn is_release_reused(selected_by: &str) -> bool {
 /// Returns the sentence for a plan's detail that is stored as a code, and any other detail as it is.
 pub fn explain_code(detail: &str) -> String {
     if detail == REVIEW_PAUSE {
-        return "the rehearsal found that a rollback would lose data".to_owned();
+        return "the rehearsal found that requests would fail or a rollback would lose data"
+            .to_owned();
     }
     let node = detail.strip_prefix("data_lost (");
     match node.and_then(|rest| rest.strip_suffix(')')) {

@@ -39,6 +39,11 @@ pub trait ClusterLink: Send + Sync + 'static {
     /// Returns `None` if the node is not in it yet.
     fn applied(&self) -> Option<AppliedState>;
 
+    /// Returns this node's name, for the log.
+    fn node(&self) -> Option<&NodeName> {
+        None
+    }
+
     /// Returns the active plan that protects this node's replicated writes, if any.
     fn active_plan(&self) -> Option<ActivePlan> {
         None

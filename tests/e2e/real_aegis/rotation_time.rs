@@ -1,6 +1,6 @@
 //! Measures how long the shipped HAProxy configuration keeps a real Aegis node out of rotation under
 //! writes, in a roll and in a rollback that converts no data. `script` has the baselines. `N` sets
-//! the number of rounds.
+//! the number of rounds, and `BASELINES` lists other builds to measure in the same rounds.
 
 mod conversion;
 pub(super) mod data;
@@ -8,8 +8,10 @@ mod direct;
 mod pm2;
 mod profile;
 mod script;
+mod secrets;
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aegis_updates_testbed::journal::Journal;
@@ -75,7 +77,7 @@ async fn small() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark: cargo xtask measure away-large"]
 async fn large() {
-    measure(Size::Large, Manager::Own, env_number("N").unwrap_or(1)).await;
+    measure(Size::Large, Manager::Own, env_number("N").unwrap_or(3)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -84,11 +86,35 @@ async fn small_under_pm2() {
     measure(Size::Small, Manager::Pm2, env_number("N").unwrap_or(2)).await;
 }
 
+/// Returns the builds to measure, each after the prefix of its figures.
+fn builds() -> Vec<(String, PathBuf)> {
+    let mut builds = vec![(String::new(), stage::updater())];
+    if let Some(baselines) = std::env::var_os("BASELINES") {
+        for path in std::env::split_paths(&baselines) {
+            builds.push((format!("{}_", path.file_name().unwrap().display()), path));
+        }
+    }
+    builds
+}
+
+fn add_samples(samples: &mut Samples, prefix: &str, of_build: Samples) {
+    for (name, values) in of_build {
+        samples
+            .entry(format!("{prefix}{name}"))
+            .or_default()
+            .extend(values);
+    }
+}
+
 async fn measure(size: Size, manager: Manager, rounds: u64) {
     let [old, new] = [OLD, NEW].map(prebuilt_server);
     let mut samples = Samples::new();
     for _ in 0..rounds {
-        roll_and_roll_back(size, manager, &old, &new, &mut samples).await;
+        for (prefix, updater) in builds() {
+            let mut of_build = Samples::new();
+            roll_and_roll_back(&updater, size, manager, &old, &new, &mut of_build).await;
+            add_samples(&mut samples, &prefix, of_build);
+        }
         script::run(size, manager, &old, &new, &mut samples).await;
     }
     let benchmark = match manager {
@@ -97,9 +123,18 @@ async fn measure(size: Size, manager: Manager, rounds: u64) {
     };
     print_medians(&benchmark, &samples);
     for name in ["roll", "rollback"] {
-        let [ours, script] =
-            [name, &format!("{name}_copying")].map(|it| median(samples[it].clone()) as f64);
-        println!("measure {benchmark}: {name}_ratio={:.2}", ours / script);
+        print_ratios(&benchmark, &samples, name, &format!("{name}_copying"));
+    }
+}
+
+fn print_ratios(benchmark: &str, samples: &Samples, name: &str, script: &str) {
+    let script = median(samples[script].clone()) as f64;
+    for (prefix, _) in builds() {
+        let ours = median(samples[&format!("{prefix}{name}")].clone()) as f64;
+        println!(
+            "measure {benchmark}: {prefix}{name}_ratio={:.2}",
+            ours / script
+        );
     }
 }
 
@@ -155,13 +190,16 @@ async fn time_update(
 
 /// Uses the default settings. Only the soak period, which is spent in rotation, is omitted.
 async fn roll_and_roll_back(
+    updater: &Path,
     size: Size,
     manager: Manager,
     old: &Release,
     new: &Release,
     samples: &mut Samples,
 ) {
-    let mut cluster = stage::cluster_of(stage::tools(Timings::DEMO), old).await;
+    let mut tools = stage::tools(Timings::DEMO);
+    tools.updater = updater.to_owned();
+    let mut cluster = stage::cluster_of(tools, old).await;
     stage::observe(&cluster).await;
     let _pm2 = match manager {
         Manager::Own => None,

@@ -68,6 +68,15 @@ fn rotation_rows(suite: &Benchmarks) -> Result<Vec<Row>, Failure> {
             }
         }
     }
+    let output =
+        suite.run_daemon_benchmark(&format!("{ROTATION_TESTS}::secrets::thousand"), &[])?;
+    rows.push(Row {
+        label: "Time behind the fence, 1,000 secrets".to_owned(),
+        ours: find_value(&output, "roll_ms")?,
+        baseline: find_value(&output, "roll_script_ms")?,
+        baseline_name: "script",
+        unit: "ms",
+    });
     Ok(rows)
 }
 

@@ -106,6 +106,8 @@ pub const TABLE: &[Selection] = table! {
     "measure away-large": Manual, WithAegis, e2e "real_aegis::rotation_time::large";
     // The same with little data, under PM2.
     "measure away-pm2": Manual, WithAegis, e2e "real_aegis::rotation_time::small_under_pm2";
+    // Time behind the fence with 1,000 secrets.
+    "measure away-secrets": Manual, WithAegis, e2e "real_aegis::rotation_time::secrets::thousand";
     // Failed requests and the longest wait without a load balancer.
     "measure direct": Manual, WithAegis, e2e "real_aegis::rotation_time::direct::clients";
     // Time and memory of a rollback that converts documents.

@@ -170,11 +170,11 @@ impl Summary {
             headline: headline(verdict, state, &inputs, &nodes),
             progress: state
                 .active_plan()
-                .map(|plan| ProgressSummary::from_plan(plan, state)),
+                .map(|plan| ProgressSummary::from_plan(plan, state, &inputs.hosts)),
             beside: state.active_plan_ids().into_iter().skip(1).collect(),
             nodes,
             newest_update: update_to_report(state)
-                .map(|plan| NewestUpdate::from_plan(plan, state, inputs.wall_ms)),
+                .map(|plan| NewestUpdate::from_plan(plan, state, &inputs.hosts, inputs.wall_ms)),
             not_begun: UnstartedUpdate::from_state(state, inputs.wall_ms),
             cluster: inputs.cluster,
             waits: inputs.waits,

@@ -1,14 +1,34 @@
 //! Counts the finished nodes of a plan, and estimates its remaining time.
 
+use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::plans::deadlines::Deadlines;
+use aegis_updates_core::plans::estimate::{self, Pace};
 use aegis_updates_core::plans::plan::{Plan, Status};
-use aegis_updates_core::plans::progress;
+use aegis_updates_core::plans::{balancer_waits, progress};
 use aegis_updates_core::state_machine::hold_gates;
 use aegis_updates_core::state_machine::state::State;
 
 use super::ProgressSummary;
+use crate::nodes::Hosts;
+
+/// Estimates how long a plan takes for these nodes, from what their hosts have reported.
+pub(super) fn estimate_ms<'a>(
+    plan: &Plan,
+    nodes: impl Iterator<Item = &'a NodeName>,
+    deadlines: &Deadlines,
+    state: &State,
+    hosts: &Hosts,
+) -> u64 {
+    let paces = Vec::from_iter(nodes.map(|name| {
+        let sample = hosts.get(name).and_then(|it| it.sample.as_ref());
+        sample.map_or_else(Pace::default, |it| it.remarks.pace())
+    }));
+    let optional = balancer_waits::optional(plan, state.head.version);
+    estimate::duration(&paces, plan.strategy.max_unavailable, deadlines, &optional).0
+}
 
 impl ProgressSummary {
-    pub(super) fn from_plan(plan: &Plan, state: &State) -> Self {
+    pub(super) fn from_plan(plan: &Plan, state: &State, hosts: &Hosts) -> Self {
         let back = plan.status == Status::RollingBack;
         let is_done = |node: &&progress::Progress| {
             if back {
@@ -29,12 +49,15 @@ impl ProgressSummary {
         let done: Vec<_> = plan.nodes.values().filter(is_done).collect();
         let last_finished_ms = done.iter().map(|node| node.since_run_ms).max();
         let first_drain_ms = plan.cost.first_drain_run_ms;
-        // Until a node has finished, estimate the remaining time from the strategy.
+        // Until a node has finished, estimate the remaining time from the strategy and the rehearsals.
         let initial_estimate = || {
-            let total_ms = plan
-                .strategy
-                .estimate_duration(total, &plan.strategy.deadlines)
-                .0;
+            let total_ms = estimate_ms(
+                plan,
+                plan.nodes.keys(),
+                &plan.strategy.deadlines,
+                state,
+                hosts,
+            );
             let elapsed_ms = first_drain_ms.map_or(0, |first_drain_ms| {
                 state.run_ms().saturating_sub(first_drain_ms)
             });

@@ -12,7 +12,9 @@ use aegis_updates_core::state_machine::no_return;
 use aegis_updates_core::state_machine::quarantine::distinguishing_digest;
 use aegis_updates_core::state_machine::state::State;
 
+use super::plan_progress::estimate_ms;
 use super::{NewestUpdate, UnstartedUpdate};
+use crate::nodes::Hosts;
 use crate::plan::PlanStatus;
 
 /// How long the summary reports an update that failed before it changed any node: one day.
@@ -60,7 +62,7 @@ pub(super) fn update_to_report(state: &State) -> Option<&Plan> {
 }
 
 impl NewestUpdate {
-    pub(super) fn from_plan(plan: &Plan, state: &State, wall_ms: u64) -> Self {
+    pub(super) fn from_plan(plan: &Plan, state: &State, hosts: &Hosts, wall_ms: u64) -> Self {
         // Ignore a rollback that failed before any node received a permit, such as in its
         // rehearsal. It changed nothing.
         let failed_before_start = |other: &Plan| {
@@ -78,7 +80,7 @@ impl NewestUpdate {
         let is_restored = taken_back_by.is_some_and(|back| back.status == Status::Completed)
             && targets_unchecked(state, plan).is_empty();
         let past_no_return = no_return::check(state, plan).is_err() && !is_restored;
-        let strategy = &plan.strategy;
+        let deadlines = plan.strategy.deadlines.for_rollback();
         let nodes_losing_writes = plan.nodes_losing_writes(&Scope::All).into_iter();
         let nodes_losing_writes = nodes_losing_writes
             .filter(|name| back.contains(name))
@@ -109,9 +111,7 @@ impl NewestUpdate {
                 .unwrap_or(plan)
                 .ended_wall_ms
                 .map(|ended| wall_ms.saturating_sub(ended)),
-            back_takes_ms: strategy
-                .estimate_duration(back.len(), &strategy.deadlines.for_rollback())
-                .0,
+            back_takes_ms: estimate_ms(plan, back.iter(), &deadlines, state, hosts),
             back,
             // An update that is rolled back while it is active serves as its own rollback plan.
             taken_back_by: taken_back_by

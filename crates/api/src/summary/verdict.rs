@@ -134,7 +134,7 @@ pub(super) fn headline(
                 _ => {
                     let descriptions = active.iter().map(|plan| {
                         let ProgressSummary { done, total, .. } =
-                            ProgressSummary::from_plan(plan, state);
+                            ProgressSummary::from_plan(plan, state, &inputs.hosts);
                         format!("{}: {}, {done} of {total}", plan.id, describe(plan))
                     });
                     descriptions.collect::<Vec<_>>().join("; ")

@@ -1,5 +1,5 @@
-//! Shows the findings of a plan's rehearsal as soon as it ends, and asks whether to continue if a
-//! rollback would lose data.
+//! Shows the findings of a plan's rehearsal as soon as it ends, and asks whether to continue if
+//! requests would fail or a rollback would lose data.
 //!
 //! The cluster pauses the plan for that question, so it survives a closed terminal and a change of
 //! leader. A plan with nothing to decide never waits for the CLI.
@@ -117,7 +117,7 @@ pub(super) fn print_pause(plan: &Plan) {
     }
     let id = plan.id;
     output::line(&format!(
-        "{id} is paused before its first node, because a rollback would lose data."
+        "{id} is paused before its first node, so that you can review the rehearsal's findings."
     ));
     output::line(&format!("    to continue:  aegis-updates plan resume {id}"));
     output::line(&format!("    to cancel:    aegis-updates plan cancel {id}"));

@@ -21,7 +21,7 @@ pub use self::decision::fence;
 pub use self::evidence::{outage, replication, routine};
 pub use self::procedure::host;
 pub use self::values::{
-    carry, copy, fingerprint, layout, other_files, reading, reasons, shut_out, status, task, trial,
-    unknown,
+    carry, copy, fingerprint, layout, other_files, reading, reasons, shut_out, status, task,
+    timing, trial, unknown,
 };
 pub use crate::plans::data_policy::OTHER_FILES;

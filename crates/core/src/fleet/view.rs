@@ -20,6 +20,7 @@ use crate::base::ids::{Generation, MemberId, NodeName};
 use crate::base::limits::HEALTH_AGE_MAX;
 use crate::data::shut_out::FenceCause;
 use crate::data::status::DataStatus;
+use crate::plans::estimate::Pace;
 use crate::plans::progress::Step;
 use crate::released_text;
 
@@ -88,8 +89,8 @@ impl Sample {
     }
 }
 
-/// Details that a host reports about its database. The texts are for operators. Programs use the
-/// other fields.
+/// Details that a host reports about its database. The leader decides on some of them, such as
+/// `awaits_unsealing`. The texts are for operators and can change, so programs should read the other fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct Remarks {
@@ -118,6 +119,10 @@ pub struct Remarks {
     pub fence_cause: Option<FenceCause>,
     /// The result of the last update's rehearsal. Null after a rollback plan or a daemon restart.
     pub rehearsal: Option<String>,
+    /// How long a restart takes, according to the last rehearsal. Null if it ran no trial, and after a daemon restart.
+    pub restart_ms: Option<u64>,
+    /// Whether the host expects to skip the waits for a load balancer. Null from an older daemon.
+    pub skips_balancer_waits: Option<bool>,
     /// Whether a rehearsal is running now.
     pub rehearsing: bool,
     /// The version of the aegis-updates daemon.
@@ -128,6 +133,13 @@ pub struct Remarks {
 }
 
 impl Remarks {
+    pub fn pace(&self) -> Pace {
+        Pace {
+            restart_ms: self.restart_ms,
+            skips_balancer_waits: self.skips_balancer_waits == Some(true),
+        }
+    }
+
     pub(crate) fn awaits_unsealing(&self) -> bool {
         let from_text = || {
             self.problem

@@ -90,7 +90,12 @@ impl DataOutcome {
         let can_pause = policy
             .review
             .is_some_and(|review| review != RehearsalReview::Settled);
-        let needs_review = |finding: &Finding| matches!(finding, Finding::RollbackWouldLose(_));
+        let needs_review = |finding: &Finding| {
+            matches!(
+                finding,
+                Finding::RollbackWouldLose(_) | Finding::RequestsWillFail { .. }
+            )
+        };
         Self {
             pause: can_pause && findings.iter().any(needs_review),
             ..Self::from_findings(findings)
@@ -383,6 +388,23 @@ fn data_task(context: &StepContext, work: &Work) -> Option<DataTask> {
 mod tests {
     use super::*;
     use crate::base::digest::Digest;
+
+    #[test]
+    fn only_a_wait_that_fails_requests_pauses_a_reviewed_plan() {
+        let reviewed = DataPolicy {
+            review: Some(RehearsalReview::Requested),
+            ..DataPolicy::default()
+        };
+        for (took_ms, policy, notes, pause) in [
+            (7_000, &reviewed, 0, false),
+            (19_000, &reviewed, 1, false),
+            (19_001, &reviewed, 1, true),
+            (70_000, &DataPolicy::default(), 1, false),
+        ] {
+            let outcome = DataOutcome::from_rehearsal(Finding::of_wait(took_ms).as_slice(), policy);
+            assert_eq!((outcome.notes.len(), outcome.pause), (notes, pause));
+        }
+    }
 
     #[test]
     fn stored_effect_has_the_fields_that_older_daemons_require() {

@@ -39,6 +39,20 @@ const UNDRAIN_RETRY_INTERVAL: Millis = Millis(1_000);
 const CHECK_RETRY_INTERVAL: Millis = Millis(2_000);
 const CHECK_TIMEOUT: Millis = Millis(10_000);
 
+impl Work {
+    /// Returns by how much the comparison starts ahead of the last but one health probe. Only its slow
+    /// parts run in that time, so it cannot end before that probe would.
+    ///
+    /// A release gets one such attempt. A rollback needs none, because its probes follow each other closely.
+    pub fn comparison_lead(&self) -> Option<Millis> {
+        let deadlines = &self.intent.deadlines;
+        let is_first_attempt =
+            self.phase == Phase::At(Step::Verifying) && self.failed_attempts == 0;
+        (is_first_attempt && !self.is_rollback() && deadlines.health_successes > 2)
+            .then_some(deadlines.health_interval)
+    }
+}
+
 /// Waits for enough consecutive healthy probes at the expected version, and runs the data checks.
 pub(super) fn drive_verifying(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
     let deadlines = &work.intent.deadlines;
@@ -59,9 +73,14 @@ pub(super) fn drive_verifying(context: &mut StepContext, work: &Work, probe: &He
         }
         return work::enter(context, Step::Rejoining);
     }
-    // The comparison fills the wait for the last probe. It starts no earlier, because once it has
-    // passed, a rollback no longer restores the whole copy.
-    if context.memory.good_probes >= (required_probes - 1).max(1)
+    // The comparison fills the wait for the last probes. It must not end before the last but one,
+    // because once it has passed, a rollback no longer restores the whole copy.
+    let probes_left = if work.comparison_lead().is_some() {
+        2
+    } else {
+        1
+    };
+    if context.memory.good_probes >= required_probes.saturating_sub(probes_left).max(1)
         && data_checks::is_comparison_due(context)
         && let Some(flow) = data_checks::verify_data(context, work)
     {

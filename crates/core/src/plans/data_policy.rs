@@ -46,7 +46,7 @@ pub struct DataPolicy {
     /// `accept_loss`. The host keeps the replaced files as a new copy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_copy: Option<CopyId>,
-    /// Present if the plan pauses before its first node when a rollback would lose data.
+    /// Present if the plan pauses before its first node when requests would fail or a rollback would lose data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub review: Option<RehearsalReview>,
 }

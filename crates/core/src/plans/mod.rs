@@ -15,6 +15,7 @@ pub mod cost;
 pub mod data_policy;
 pub mod deadlines;
 pub mod edit;
+pub mod estimate;
 pub mod gates;
 pub mod hold;
 pub mod max_unavailable;

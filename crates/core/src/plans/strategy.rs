@@ -1,11 +1,14 @@
 //! The settings that control how an update plan runs: how many nodes may be down at once, the node
 //! order, timeouts and failure handling. This file also estimates how long a plan takes.
 
+use std::collections::BTreeSet;
+
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::deadlines::Deadlines;
+use super::estimate::{self, Pace};
 use super::max_unavailable::AtOnce;
 use super::window::Window;
 use crate::base::duration::Millis;
@@ -129,9 +132,6 @@ pub enum OnHandoffFailure {
     Pause,
 }
 
-/// The typical time to stop, start and verify a database. Measurements show four to five seconds.
-const TYPICAL_RESTART: Millis = Millis::seconds(5);
-
 impl Default for Strategy {
     fn default() -> Self {
         Self {
@@ -197,19 +197,10 @@ impl Strategy {
         self.allow_downtime && !self.hard_fork && self.min_available.is_some_and(is_minority)
     }
 
-    /// Estimates how long updating `nodes` nodes takes if nothing blocks or fails.
+    /// Estimates how long updating `nodes` nodes takes, without asking their hosts.
     pub fn estimate_duration(&self, nodes: usize, deadlines: &Deadlines) -> Millis {
-        let batch_size = usize::try_from(self.max_unavailable).unwrap_or(usize::MAX);
-        let batches = nodes.div_ceil(batch_size.max(1)) as u64;
-        let waits = [
-            deadlines.drain_grace,
-            deadlines.ready_settle,
-            deadlines.soak,
-        ];
-        let batch_ms = waits
-            .iter()
-            .fold(TYPICAL_RESTART.0, |sum, wait| sum.saturating_add(wait.0));
-        Millis(batch_ms.saturating_mul(batches))
+        let nodes = vec![Pace::default(); nodes];
+        estimate::duration(&nodes, self.max_unavailable, deadlines, &BTreeSet::new())
     }
 
     /// Returns how much of the update window must remain for a node's update to start.

@@ -46,7 +46,10 @@ impl Adapter {
     ) -> Result<(Reading, Survey), Unknown> {
         match self {
             Self::Aegis(aegis) => Box::pin(aegis.count(context, survey)).await,
-            Self::Http(http) => Ok((http.count().await?, Survey::default())),
+            Self::Http(http) => {
+                context.wait_if_early().await;
+                Ok((http.count().await?, Survey::default()))
+            }
         }
     }
 

@@ -28,6 +28,7 @@ use aegis_updates_core::statements::Verdict;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument as _;
 
 use crate::agent::effects::HostEffects;
 use crate::agent::monitors;
@@ -35,8 +36,8 @@ use crate::availability::readiness::{ReadinessSwitch, State};
 use crate::cluster_link::{ClusterLink, ProposalError};
 use crate::process::INSPECTION_MAX;
 use crate::storage::files;
-use crate::system::boot_clock;
 use crate::system::boot_clock::BootClock;
+use crate::system::{boot_clock, spans};
 
 /// How often the state machine gets a tick during an update. Timeouts and probes have their own
 /// timers.
@@ -456,7 +457,13 @@ impl Driver {
         let name = act.name();
         let cancellation = CancellationToken::new();
         background.running_effect = Some((id, cancellation.clone()));
-        let effect_task = tokio::spawn(async move {
+        let plan = self.host.ledger.work.as_ref().map(|it| it.intent.plan);
+        let span = tracing::info_span!(
+            "update",
+            plan = plan.map(display),
+            node = self.link.node().map(display)
+        );
+        let effect = spans::step(name, async move {
             let run = effects.run(&act, &cancellation);
             if act.is_interruptible() {
                 cancellation.run_until_cancelled(run).await
@@ -464,6 +471,7 @@ impl Driver {
                 Some(run.await)
             }
         });
+        let effect_task = tokio::spawn(effect.instrument(span));
         tokio::spawn(async move {
             let result = match effect_task.await {
                 Ok(Some(result)) => result,

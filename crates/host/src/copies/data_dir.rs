@@ -18,9 +18,12 @@ use super::own_files::OwnFiles;
 use crate::binary::install::copy::{copy_contents, copy_unpaced};
 use crate::storage::files::{Error, io_context};
 use crate::system::session::{Owner, as_user};
+use crate::system::{background, parallel};
 
 /// How often to try copying a file that changes while it is read.
 const COPY_ATTEMPTS: usize = 5;
+/// How many entries of a directory are copied at once.
+const COPY_THREADS: usize = 4;
 /// The deepest directory level that is copied. It stops a cycle of symbolic links.
 pub(super) const DEPTH_MAX: usize = 32;
 
@@ -220,9 +223,21 @@ impl DataDir {
         check_depth(entry).map_err(io_context("copy", &self.path.join(entry)))?;
         let source = self.run("open", entry, open_directory)?;
         fs::create_dir(to).map_err(io_context("create", to))?;
-        for entry in self.list(entry)? {
+        // A rehearsal yields to the live database. The depth limits the number of threads.
+        let is_concurrent = !background::has_low_priority() && entry.components().count() < 2;
+        let threads = if is_concurrent { COPY_THREADS } else { 1 };
+        let entries = Vec::from_iter(self.list(entry)?);
+        let parts = parallel::try_map(&entries, threads, |entry| {
+            let mut part = Copied::default();
             let name = entry.file_name().unwrap_or_default();
-            self.copy_entry(&entry, &to.join(name), copied)?;
+            self.copy_entry(entry, &to.join(name), &mut part)
+                .map(|()| part)
+        })?;
+        for part in parts {
+            copied.links.extend(part.links);
+            copied.torn.extend(part.torn);
+            copied.empty.extend(part.empty);
+            copied.bytes += part.bytes;
         }
         open_directory(to)
             .and_then(|to| copy_attributes(&source, &to))

@@ -14,6 +14,7 @@ use super::Executor;
 use super::failures::process_failure;
 use crate::installation::start_lock;
 use crate::storage::files::run_blocking;
+use crate::system::spans;
 
 impl Executor {
     /// Runs one step of the data checks. Does nothing if they are disabled.
@@ -35,8 +36,8 @@ impl Executor {
         {
             aegis.forget_session();
         }
-        let intent = self.latest.borrow().work().map(|it| it.intent.clone());
-        let run = || Box::pin(protector.run(effect, intent.as_ref(), cancel));
+        let work = self.latest.borrow().work().cloned();
+        let run = || Box::pin(protector.run(effect, work.as_ref(), cancel));
         let steps = async {
             if let DataEffect::Protect(task) = effect {
                 self.stop_dependents(task.stop_timeout).await;
@@ -83,7 +84,7 @@ impl Executor {
     /// lock. The swap normally has, but a restart or a retry installs nothing.
     pub(super) async fn hold_start(&self) -> Result<bool, Failure> {
         if let Some(protector) = &self.protector {
-            protector.before_stop().await;
+            spans::step("outgoing_writes", protector.before_stop()).await;
         }
         let (Some(protector), Ok(Some(installed))) = (&self.protector, self.installed().await)
         else {

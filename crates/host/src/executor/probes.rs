@@ -262,6 +262,8 @@ impl Executor {
                     .or_else(|| self.follower.as_ref()?.problem())
                     .or_else(|| switch.stale_poll_warning()),
                 rehearsal: self.protector.as_ref().and_then(Protector::last_rehearsal),
+                restart_ms: self.protector.as_ref().and_then(Protector::restart_ms),
+                skips_balancer_waits: self.protector.as_ref().map(Protector::skips_balancer_waits),
                 rehearsing: self.protector.is_some() && ledger.is_rehearsing(),
                 daemon_version: Some(env!("CARGO_PKG_VERSION").to_owned()),
                 data: data.unwrap_or_default(),

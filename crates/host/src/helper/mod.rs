@@ -30,6 +30,7 @@ pub(crate) mod listener;
 pub(crate) mod new_directory;
 pub(crate) mod other_files;
 pub(crate) mod sandbox;
+pub mod timing;
 pub(crate) mod tools;
 pub(crate) mod trial;
 

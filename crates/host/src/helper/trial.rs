@@ -13,7 +13,9 @@ use std::time::{Duration, SystemTime};
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::data::OTHER_FILES;
+use aegis_updates_core::data::fence::CLIENT_WAIT;
 use aegis_updates_core::data::reading::{Reading, TrialRun};
+use aegis_updates_core::data::timing::RestartTimes;
 use aegis_updates_core::data::trial::{Conversion, Files, TrialOutcome};
 use aegis_updates_core::data::unknown::Unknown;
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -27,6 +29,7 @@ use super::conversion;
 use super::file_jobs::{Location, model_of};
 use super::other_files::{Scope, Watch, list_after_stop};
 use super::sandbox::{self, Confinement, PRIVATE_TMPFS};
+use super::timing::{Timing, time_copy, time_secrets};
 use super::tools::{describe_failure, run_tool, tool_command};
 use crate::adapter::Adapter;
 use crate::adapter::aegis::count::{Context, KnownItems, Server};
@@ -57,6 +60,8 @@ pub struct TrialJob {
     /// What the only step exports.
     #[serde(default)]
     pub conversion: Option<Conversion>,
+    #[serde(default)]
+    pub timing: Option<Timing>,
     /// The node is serving, so the trial runs at a low priority.
     #[serde(default)]
     pub is_background: bool,
@@ -129,7 +134,9 @@ pub async fn run(
         Files::Copy(id) => Some(id),
     };
     let copied_at = SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms());
+    let copy_began = Instant::now();
     let copied = store.fill_scratch(&data, copy)?;
+    let copy_time = copy_began.elapsed();
     let cancelled = async {
         while is_wanted() {
             sleep(POLL_INTERVAL * 5).await;
@@ -160,10 +167,15 @@ pub async fn run(
     let torn = truncated.chain(&copied.torn);
     let torn = torn.map(|path| model_of(&model_files, path));
     let torn = torn.filter(|model| *model != OTHER_FILES);
-    Ok(TrialOutcome {
-        torn: torn.map(str::to_owned).collect(),
-        ..outcome?
-    })
+    let mut outcome = outcome?;
+    outcome.torn = torn.map(str::to_owned).collect();
+    if let Some(times) = &mut outcome.times {
+        times.copy = match (store.root(), data.disk_usage()) {
+            (Ok(root), Ok(bytes)) => time_copy(&root, bytes, copy_time),
+            _ => copy_time,
+        };
+    }
+    Ok(outcome)
 }
 
 /// Runs this program again in the namespaces, where it calls `run_isolated`, and parses its output.
@@ -231,7 +243,7 @@ async fn run_steps(
     let data = data?.without(own_files);
     let (mut outcome, mut known_items) = (TrialOutcome::default(), trial.known_items.clone());
     let began_unix_ms = unix_ms();
-    let mut restart_began = Instant::now();
+    let mut last_stop = None;
     for (index, (step, release)) in trial.steps.iter().zip(releases).enumerate() {
         let directory = Path::new(PRIVATE_TMPFS).join(index.to_string());
         let mut launch = step.launch.clone();
@@ -244,9 +256,13 @@ async fn run_steps(
             .and_then(|it| Watch::start(&data, &it.list(&data, true).ok()?));
         let started_unix_ms = unix_ms();
         let mut child = start(&step.release, release, &launch, &directory, install).await?;
-        let inspect = async || {
+        let started = Instant::now();
+        let mut times = RestartTimes::default();
+        let mut inspect = async || {
+            times.start = started.elapsed();
             let (mut reading, survey) =
                 count(adapter, &data, &known_items, started_unix_ms).await?;
+            times.count = started.elapsed() - times.start;
             for model in trial.digests.iter().filter(|_| index < 2) {
                 if let Some((aegis, items)) = adapter.as_aegis().ok().zip(reading.items(model)) {
                     let content = aegis
@@ -262,7 +278,8 @@ async fn run_steps(
             Ok(reading)
         };
         let healthy = wait_until_healthy(&mut child, trial.start_timeout, adapter).await;
-        let restart_ms = u64::try_from(restart_began.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let restart_ms =
+            (last_stop.unwrap_or(Duration::ZERO) + started.elapsed()).as_millis() as u64;
         let mut result = match healthy {
             Ok(version) => match inspect().await {
                 Ok(reading) => {
@@ -287,12 +304,27 @@ async fn run_steps(
             Err(why) => Err(why),
         };
         result.iter().for_each(|reading| known_items.add(reading));
-        restart_began = Instant::now();
+        let timing = trial.timing.filter(|it| it.step == index && result.is_ok());
+        if let Some(vault) = timing.and_then(|it| it.vault) {
+            // The next binary finds a vault that this one has written, as it would after an import.
+            times.secrets = time_secrets(adapter.as_aegis()?, vault).await;
+        }
+        let previous_stop = last_stop;
+        let stop_began = Instant::now();
         if result.is_ok() && stops {
             result = stop(&mut child, trial.stop_timeout).await.and(result);
+            last_stop = Some(stop_began.elapsed());
             if let Ok(reading) = &mut result {
                 adapter.survey_stopped(&data, reading);
             }
+        } else if timing.is_some() && previous_stop.is_none() {
+            // This stop is only timed, so it cannot fail the trial.
+            let _ = stop(&mut child, CLIENT_WAIT.min(trial.stop_timeout)).await;
+            last_stop = Some(stop_began.elapsed());
+        }
+        if timing.is_some() {
+            times.stop = previous_stop.or(last_stop).unwrap_or_default();
+            outcome.times = Some(times);
         }
         if let Some(scope) = scope.filter(|_| result.is_ok()) {
             let files = list_after_stop(&scope, &data, watch)?;
@@ -396,6 +428,7 @@ async fn count(
         server: Server::Trial,
         known: known_items.clone(),
         graph: None,
+        not_before: None,
         unix_ms: unix_ms(),
     };
     // The survey blocks, so it must not run while a request's timeout does.

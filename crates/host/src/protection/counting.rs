@@ -16,6 +16,7 @@ use crate::adapter::aegis::survey::Survey;
 use crate::helper::file_jobs::FileJob;
 use crate::process::ProcessIdentity;
 use crate::process::launch::Launch;
+use crate::system::spans;
 use crate::system::wall_clock::unix_ms;
 
 /// The time between the two counts of a database that clients can reach.
@@ -82,6 +83,29 @@ impl Session<'_> {
             users.values_mut().for_each(|it| *it = it.saturating_sub(1));
         }
         Ok(reading)
+    }
+
+    /// Counts the data as of `count_not_before`. Fails unless the process would pass a health probe at
+    /// that moment, and still runs at the end.
+    pub(super) async fn count_and_probe(&self, sampling: Sampling) -> Result<Reading, Unknown> {
+        let Some(moment) = self.count_not_before else {
+            return self.count_live(sampling).await;
+        };
+        let probe = async {
+            sleep_until(moment).await;
+            let health = self.protector.adapter.health().await;
+            let detail = health.detail;
+            health
+                .healthy
+                .then_some(())
+                .ok_or(Unknown::Unhealthy { detail })
+        };
+        let count = async { Ok(self.count_live(sampling).await) };
+        let ((), counted) = tokio::try_join!(probe, count)?;
+        if !self.running.is_some_and(ProcessIdentity::is_running) {
+            return Err(Unknown::failed("the database has restarted again"));
+        }
+        counted
     }
 
     /// Keeps the login of the administrator that this restart has given a database without users.
@@ -153,9 +177,12 @@ impl Session<'_> {
             server: self.server(),
             known: self.known_items(),
             graph,
+            not_before: self.count_not_before,
             unix_ms: unix_ms(),
         };
-        let (reading, survey) = adapter.count(&context, self.survey()).await?;
+        let (reading, survey) = adapter
+            .count(&context, spans::step("survey", self.survey()))
+            .await?;
         let items = reading
             .items(GRAPH.name)
             .filter(|_| survey.is_graph_writable());

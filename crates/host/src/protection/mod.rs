@@ -50,10 +50,9 @@ use aegis_updates_core::data::reasons::{Finding, Hold};
 use aegis_updates_core::data::routine::CHECKED;
 use aegis_updates_core::data::status::{DataStatus, LostData};
 use aegis_updates_core::data::unknown::Unknown;
-use aegis_updates_core::fleet::intent::Intent;
 use aegis_updates_core::fleet::observation::{Notice, Report};
 use aegis_updates_core::host_machine::{
-    DataCopy, DataEffect, DataOutcome, DataTask, Failure, FailureKind, Ledger, Protection,
+    DataCopy, DataEffect, DataOutcome, DataTask, Failure, FailureKind, Ledger, Protection, Work,
 };
 use aegis_updates_core::plans::data_policy::REPLICATED_WRITES;
 use aegis_updates_core::plans::version::is_below;
@@ -126,6 +125,9 @@ pub struct Memory {
     without_copies: watch::Sender<Option<PathBuf>>,
     is_store_checked: watch::Sender<bool>,
     last_rehearsal: watch::Sender<Option<String>>,
+    /// The forecast of the last rehearsal, if it has timed a restart.
+    restart_ms: watch::Sender<Option<u64>>,
+    is_uncountable: watch::Sender<bool>,
     status: watch::Sender<DataStatus>,
     settings: watch::Sender<Option<settings::Staged>>,
     /// `None` until the state has been read, and during a planned restart.
@@ -145,7 +147,7 @@ impl Protector {
     pub async fn run(
         &self,
         effect: &DataEffect,
-        intent: Option<&Intent>,
+        work: Option<&Work>,
         cancel: &CancellationToken,
     ) -> Result<DataOutcome, Failure> {
         if let DataEffect::Rehearse(task) | DataEffect::Protect(task) = effect
@@ -156,6 +158,12 @@ impl Protector {
         let mut session = Session::open(self).await.map_err(Hold::Failed)?;
         session.is_rehearsal = matches!(effect, DataEffect::Rehearse(_));
         session.is_comparison = *effect == DataEffect::Compare;
+        if session.is_comparison
+            && let Some(lead) = work.and_then(Work::comparison_lead)
+        {
+            session.count_not_before = Some(Instant::now() + lead.as_duration());
+        }
+        let intent = work.map(|it| &it.intent);
         let mut settings_notes = Vec::new();
         if let DataEffect::Rehearse(task) | DataEffect::Protect(task) = effect {
             if task.is_rollback && !session.state.records.is_checked() {
@@ -170,7 +178,11 @@ impl Protector {
                 let rehearsed = self.rehearse(&mut session, task);
                 let prepared = cancel.run_until_cancelled(rehearsed).await;
                 let prepared = prepared.ok_or_else(Failure::cancelled)?;
-                let prepared = prepared.map_err(|hold| session.explain(task, hold))?;
+                let mut prepared = prepared.map_err(|hold| session.explain(task, hold))?;
+                let deadlines = intent.map(|it| it.deadlines.clone()).unwrap_or_default();
+                prepared
+                    .findings
+                    .extend(session.forecast_wait(task, &deadlines));
                 let mut outcome = DataOutcome::from_rehearsal(&prepared.findings, &task.policy);
                 if prepared.is_checked {
                     let tried = Box::pin(session.try_settings(task)).await;
@@ -250,9 +262,9 @@ impl Protector {
             self.memory.last_rehearsal.send_replace(text);
         };
         record("not run");
-        let result = procedure::rehearse(session, task).await.and_then(|mut it| {
-            it.findings
-                .extend(session.judge_rehearsal(task, &it.findings)?);
+        self.memory.restart_ms.send_replace(None);
+        let result = procedure::rehearse(session, task).await.and_then(|it| {
+            session.check_trial_login(task, &it.findings)?;
             Ok(it)
         });
         match &result {

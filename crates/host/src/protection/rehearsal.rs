@@ -3,45 +3,123 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::data::fence::SHORT_WAIT;
+use aegis_updates_core::data::reading::Reading;
 use aegis_updates_core::data::reasons::{Finding, Hold};
-use aegis_updates_core::data::trial::{Trial, TrialOutcome};
+use aegis_updates_core::data::timing::RestartTimes;
+use aegis_updates_core::data::trial::{Files, Trial, TrialOutcome};
 use aegis_updates_core::host_machine::DataTask;
+use aegis_updates_core::plans::deadlines::Deadlines;
 
+use super::Protector;
 use super::session::Session;
 use crate::adapter::aegis::count::models::USERS;
 use crate::adapter::aegis::vault::VAULT_MODEL;
+use crate::helper::timing::{Timing, VaultSize};
 
-/// Roughly the time to export one secret and to import it, which rewrites the vault.
-const SECRET_MS: u64 = 5;
+/// This many secrets are read to find their mean size. Reading all would flood the vault's audit log.
+const SIZE_SAMPLE: usize = 64;
+/// The import of fewer secrets is too short to time.
+const TIMED_SECRETS_MIN: u64 = 16;
 
 /// What the counts and trials of one step have shown.
 #[derive(Default)]
 pub(super) struct Observations {
     /// The time of the first live count.
-    pub count: Option<Duration>,
-    restart_ms: u64,
+    count: Option<Duration>,
+    secrets: u64,
+    /// The time of a conversion and of its trial. Both are repeated behind the fence.
+    pub conversion: Duration,
+    times: Option<RestartTimes>,
     refuses_login: bool,
 }
 
 impl Observations {
-    pub fn add_trial(&mut self, task: &DataTask, trial: &Trial, outcome: &TrialOutcome) {
+    pub fn add_count(&mut self, reading: &Reading, took: Duration) {
+        self.count.get_or_insert(took);
+        let secrets = reading
+            .items(VAULT_MODEL)
+            .and_then(|it| it.get(VAULT_MODEL));
+        self.secrets = secrets.copied().unwrap_or(0);
+    }
+
+    pub fn add_trial(
+        &mut self,
+        task: &DataTask,
+        trial: &Trial,
+        outcome: &TrialOutcome,
+        took: Duration,
+    ) {
+        if matches!(&trial.files, Files::Copy(id) if id.is_converted()) {
+            self.conversion += took;
+        }
+        self.times = self.times.or(outcome.times);
         let steps = trial.binaries.iter().zip(&outcome.steps);
         let of_target = steps.filter(|(binary, _)| **binary == task.target);
         for run in of_target.filter_map(|(_, step)| step.as_ref().ok()?.run.as_ref()) {
-            self.restart_ms = self.restart_ms.max(run.restart_ms);
             self.refuses_login |= run.refuses_login;
         }
     }
 }
 
 impl Session<'_> {
-    /// Returns a finding if clients will wait for long. `findings` are those of the rehearsal.
-    pub(super) fn judge_rehearsal(
+    /// Returns what this trial should time: the target's restart, once in each rehearsal.
+    pub(super) async fn timing_for(&self, task: &DataTask, trial: &Trial) -> Option<Timing> {
+        if !self.is_rehearsal || self.observations.times.is_some() {
+            return None;
+        }
+        Some(Timing {
+            step: trial.binaries.iter().rposition(|it| *it == task.target)?,
+            vault: self.vault_size().await,
+        })
+    }
+
+    async fn vault_size(&self) -> Option<VaultSize> {
+        let aegis = self.protector.adapter.as_aegis().ok()?;
+        let secrets = self.observations.secrets;
+        if !self.protector.carries_secrets || secrets < TIMED_SECRETS_MIN {
+            return None;
+        }
+        let names = aegis.list_secrets().await.ok()?;
+        let stride = names.len().div_ceil(SIZE_SAMPLE).max(1);
+        let names: Vec<String> = names.into_iter().step_by(stride).collect();
+        let values = aegis.read_each(&names).await.ok()?;
+        let bytes: usize = values.iter().flatten().map(String::len).sum();
+        let mean_bytes = bytes.checked_div(values.len())?;
+        Some(VaultSize {
+            secrets,
+            mean_bytes,
+        })
+    }
+
+    /// Records how long the restart will take, if a trial has timed it. Returns a finding if that is long.
+    pub(super) fn forecast_wait(&self, task: &DataTask, deadlines: &Deadlines) -> Option<Finding> {
+        let times = self.observations.times?;
+        let is_hurried =
+            task.is_rollback && deadlines.health_interval == Deadlines::default().health_interval;
+        let pauses = if is_hurried {
+            0
+        } else {
+            deadlines.health_successes.saturating_sub(1)
+        };
+        let probing = deadlines.health_interval.as_duration() * pauses;
+        let live_count = self.observations.count.unwrap_or_default();
+        let forecast_ms = times
+            .client_wait(live_count + self.observations.conversion, probing)
+            .as_millis() as u64;
+        tracing::info!(forecast_ms, ?live_count, ?times, "timed the restart");
+        self.protector
+            .memory
+            .restart_ms
+            .send_replace(Some(forecast_ms));
+        Finding::of_wait(forecast_ms).filter(|_| self.protector.makes_clients_wait())
+    }
+
+    /// Fails if the target refuses the login that the import needs. `findings` are those of the rehearsal.
+    pub(super) fn check_trial_login(
         &self,
         task: &DataTask,
         findings: &[Finding],
-    ) -> Result<Option<Finding>, Hold> {
+    ) -> Result<(), Hold> {
         let (seen, records) = (&self.observations, &self.state.records);
         let secrets = findings.iter().find_map(|finding| match finding {
             Finding::WillCarry(export) => Some(export.secrets),
@@ -59,11 +137,25 @@ impl Session<'_> {
         if seen.refuses_login && has_users && needs_import && !task.is_rollback {
             return Err(Hold::RefusesLogin);
         }
-        // The data is counted before the stop and after the start.
-        let counts_ms = 2 * seen.count.unwrap_or_default().as_millis() as u64;
-        let took_ms = seen.restart_ms + counts_ms + secrets * SECRET_MS;
-        let do_clients_wait =
-            self.protector.clients_wait && self.protector.adapter.can_refuse_clients();
-        Ok((do_clients_wait && took_ms > SHORT_WAIT.0).then_some(Finding::LongWait { took_ms }))
+        Ok(())
+    }
+}
+
+impl Protector {
+    pub(crate) fn restart_ms(&self) -> Option<u64> {
+        *self.memory.restart_ms.borrow()
+    }
+
+    /// Whether this host expects to skip the waits for a load balancer.
+    pub(crate) fn skips_balancer_waits(&self) -> bool {
+        self.makes_clients_wait()
+            && self.readiness.has_no_balancer()
+            && !self.readiness.is_followed()
+    }
+
+    fn makes_clients_wait(&self) -> bool {
+        self.clients_wait
+            && self.adapter.can_refuse_clients()
+            && !*self.memory.is_uncountable.borrow()
     }
 }

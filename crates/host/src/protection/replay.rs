@@ -97,6 +97,10 @@ impl Session<'_> {
                 .held_since
                 .send_replace(None)
                 .filter(|_| are_waiting);
+            if let Some(since) = since {
+                let held_ms = since.elapsed().as_millis() as u64;
+                tracing::info!(held_ms, "clients are let in again");
+            }
             held = since.map(|it| Note::ClientsHeld {
                 seconds: it.elapsed().as_secs() + 1,
             });

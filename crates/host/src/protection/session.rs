@@ -45,6 +45,7 @@ use crate::installation::start_lock;
 use crate::process::launch::Launch;
 use crate::process::{ProcessIdentity, RunningProcess};
 use crate::storage::files::run_blocking;
+use crate::system::spans;
 use crate::system::wall_clock::unix_ms;
 
 /// Exclusive access to the state of the data checks.
@@ -59,6 +60,8 @@ pub struct Session<'a> {
     pub(super) is_rehearsal: bool,
     /// This step verifies the data after a start.
     pub(super) is_comparison: bool,
+    /// See `Work::comparison_lead`.
+    pub(super) count_not_before: Option<Instant>,
     pub(super) observations: Observations,
     _lock: MutexGuard<'a, ()>,
 }
@@ -86,6 +89,7 @@ impl<'a> Session<'a> {
             running: None,
             is_rehearsal: false,
             is_comparison: false,
+            count_not_before: None,
             observations: Observations::default(),
             _lock: lock,
         };
@@ -114,6 +118,7 @@ impl<'a> Session<'a> {
     fn publish(&self) {
         let (memory, records) = (&self.protector.memory, &self.stored.records);
         memory.status.send_replace(records.status());
+        memory.is_uncountable.send_replace(records.is_uncountable());
         memory.settings.send_replace(self.stored.settings.clone());
         // `carry` tracks the export of what the database holds only in memory. The background task
         // that imports it after a crash must not see it during a restart, where `verify` imports it.
@@ -226,8 +231,8 @@ impl DataHost for Session<'_> {
 
     async fn count(&mut self, sampling: Sampling) -> Result<Reading, Unknown> {
         let began = Instant::now();
-        let reading = self.count_live(sampling).await?;
-        self.observations.count.get_or_insert(began.elapsed());
+        let reading = spans::step("count", self.count_and_probe(sampling)).await?;
+        self.observations.add_count(&reading, began.elapsed());
         Ok(reading)
     }
 
@@ -240,11 +245,11 @@ impl DataHost for Session<'_> {
     }
 
     async fn export(&mut self, mode: ExportMode) -> Result<Exported, Unknown> {
-        self.export_memory(mode).await
+        spans::step("export", self.export_memory(mode)).await
     }
 
     async fn import(&mut self, parts: Export) -> Result<Export, Unknown> {
-        self.import_memory(parts).await
+        spans::step("import", self.import_memory(parts)).await
     }
 
     async fn delete_export(&mut self) -> Result<(), Unknown> {
@@ -268,7 +273,7 @@ impl DataHost for Session<'_> {
     }
 
     async fn shut_out_clients(&mut self) -> Result<(), Unknown> {
-        self.hold_listener().await
+        spans::step("fence", self.hold_listener()).await
     }
 
     fn has_given_up(&self) -> bool {
@@ -280,8 +285,10 @@ impl DataHost for Session<'_> {
     }
 
     async fn trial(&mut self, task: &DataTask, trial: &Trial) -> Result<TrialOutcome, Unknown> {
-        let outcome = self.run_trial(task, trial, None).await?;
-        self.observations.add_trial(task, trial, &outcome);
+        let began = Instant::now();
+        let outcome = spans::step("trial", self.run_trial(task, trial, None)).await?;
+        self.observations
+            .add_trial(task, trial, &outcome, began.elapsed());
         Ok(outcome)
     }
 
@@ -303,7 +310,10 @@ impl DataHost for Session<'_> {
                 conversion: conversion.clone(),
                 is_background: self.is_rehearsal,
             };
-            return self.protector.helper.run(job).await;
+            let began = Instant::now();
+            let exported = spans::step("convert", self.protector.helper.run(job)).await;
+            self.observations.conversion = began.elapsed();
+            return exported;
         };
         let mut outcome = self
             .run_trial(task, trial, Some(conversion.clone()))
@@ -334,13 +344,13 @@ impl DataHost for Session<'_> {
     }
 
     async fn check_room(&mut self, copies: u64) -> Result<(), Unknown> {
-        self.file_job(FileJob::CheckRoom { copies }).await
+        spans::step("check_room", self.file_job(FileJob::CheckRoom { copies })).await
     }
 
     async fn save(&mut self, id: &CopyId, kind: CopyKind, binary: Digest) -> Result<(), Unknown> {
         self.protector.memory.without_copies.send_replace(None);
         let (id, binary) = (id.clone(), Some(binary));
-        self.file_job(FileJob::Save { id, kind, binary }).await
+        spans::step("copy", self.file_job(FileJob::Save { id, kind, binary })).await
     }
 
     async fn changed_models(&mut self, copy: &CopyId) -> Result<BTreeSet<String>, Unknown> {
@@ -384,10 +394,10 @@ impl DataHost for Session<'_> {
         let install = self.protector.install.clone();
         run_blocking(move || start_lock::lock(&install)).await?;
         let (copy, models) = (copy.clone(), models.cloned());
-        self.file_job(FileJob::Restore { copy, models }).await
+        spans::step("restore", self.file_job(FileJob::Restore { copy, models })).await
     }
 
     async fn delete(&mut self, copy: &CopyId) -> Result<(), Unknown> {
-        self.file_job(FileJob::Delete(copy.clone())).await
+        spans::step("delete_copy", self.file_job(FileJob::Delete(copy.clone()))).await
     }
 }

@@ -38,7 +38,12 @@ impl Session<'_> {
         if !steps.is_empty() {
             let location = self.known_location()?;
             let job = self.trial_job(task, trial, location, steps).await?;
-            let job = TrialJob { conversion, ..job };
+            let timing = self.timing_for(task, trial).await;
+            let job = TrialJob {
+                conversion,
+                timing,
+                ..job
+            };
             outcome = self.protector.helper.run(Job::Trial(Box::new(job))).await?;
         }
         if outcome.steps.iter().all(Result::is_ok) {
@@ -61,6 +66,7 @@ impl Session<'_> {
             digests: trial.digests.clone(),
             stops_last: trial.stops_last,
             conversion: None,
+            timing: None,
             is_background: self.is_rehearsal,
             known_items: self.known_items(),
             confinement: self.state.confinement.clone(),

@@ -46,6 +46,7 @@ pub(crate) async fn models(adapter: &Adapter, launch: &Launch) -> Option<BTreeSe
         },
         known: KnownItems::default(),
         graph: None,
+        not_before: None,
         unix_ms: unix_ms(),
     };
     match adapter.count(&context, async { Ok(None) }).await {

@@ -4,6 +4,8 @@ pub mod background;
 pub mod boot_clock;
 pub mod mutex;
 pub(crate) mod output;
+pub(crate) mod parallel;
 pub mod session;
+pub(crate) mod spans;
 pub mod users;
 pub(crate) mod wall_clock;

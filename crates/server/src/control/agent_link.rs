@@ -80,6 +80,10 @@ impl ClusterLink for AgentLink {
         self.member_service.replica().state().head.term.number
     }
 
+    fn node(&self) -> Option<&NodeName> {
+        Some(&self.node)
+    }
+
     fn active_plan(&self) -> Option<ActivePlan> {
         let state = self.member_service.replica().state();
         ActivePlan::of(state.active_plan_of(&self.node)?, &self.node)

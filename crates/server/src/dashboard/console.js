@@ -102,7 +102,7 @@ function dataFindings(plan) {
 /** @param {string} detail A plan's reason. That of a paused plan may be a code. */
 function explainCode(detail) {
   return detail
-    .replace(/^rollback_would_lose_data$/, "the rehearsal found that a rollback would lose data")
+    .replace(/^rollback_would_lose_data$/, "the rehearsal found that requests would fail or a rollback would lose data")
     .replace(/^data_lost \((.+)\)$/, "a loss of data was reported on $1");
 }
 

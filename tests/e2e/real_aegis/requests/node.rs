@@ -175,6 +175,7 @@ impl Node {
             server,
             known: KnownItems::default(),
             graph: None,
+            not_before: None,
             unix_ms: unix_ms(),
         };
         let data = self.data();

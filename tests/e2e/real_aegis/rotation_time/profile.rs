@@ -27,6 +27,28 @@ pub(super) async fn record_steps(journal: &mut Journal, name: &str, samples: &mu
     }
 }
 
+/// Records the time in a line of the log: that of a span, the forecast, or the time behind the fence.
+fn record_logged_time(line: &Value, name: &str, samples: &mut Samples) {
+    let spans = line["spans"].as_array().into_iter().flatten();
+    let steps: Vec<&str> = spans.filter_map(|it| it["step"].as_str()).collect();
+    let span = format!("span_{}", steps.join("/"));
+    for (field, label) in [
+        ("took_ms", &*span),
+        ("forecast_ms", "forecast"),
+        ("held_ms", "held"),
+    ] {
+        if let Some(ms) = line["fields"][field].as_u64() {
+            samples
+                .entry(format!("{name}_{label}"))
+                .or_default()
+                .push(ms);
+        }
+    }
+    if line["fields"]["forecast_ms"].is_u64() {
+        println!("measure {name}: {}", line["fields"]);
+    }
+}
+
 /// Records how long each effect took according to the daemons' logs, and the wait that preceded it.
 /// The wait before `compare_data` is the database's start and the first health probes.
 pub(super) fn record_effects(
@@ -39,10 +61,13 @@ pub(super) fn record_effects(
         let log = fs::read_to_string(host.daemon_log()).unwrap();
         let mut previous = since;
         for line in log.lines().flat_map(serde_json::from_str::<Value>) {
+            let at: Timestamp = line["timestamp"].as_str().unwrap().parse().unwrap();
+            if at >= since {
+                record_logged_time(&line, name, samples);
+            }
             let Some(effect) = line["fields"]["act"].as_str() else {
                 continue;
             };
-            let at: Timestamp = line["timestamp"].as_str().unwrap().parse().unwrap();
             let Ok(ms) = u64::try_from(at.duration_since(previous).as_millis()) else {
                 continue;
             };

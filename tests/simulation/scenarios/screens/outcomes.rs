@@ -7,6 +7,7 @@ use aegis_updates_core::advice::wait_reasons::database_down;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::version::Cluster;
 use aegis_updates_core::data::status::{LossCause, LostData};
+use aegis_updates_core::fleet::view::Liveness;
 use aegis_updates_core::plans::balancer_waits::BalancerWait;
 use aegis_updates_core::plans::data_policy::REVIEW_PAUSE;
 use aegis_updates_core::releases::quarantine::Cause;
@@ -308,4 +309,59 @@ fn log_of_an_earlier_failure_is_omitted_beneath_an_alarm() {
             assert_eq!(text.contains("│ second"), shows_log, "{text}");
         }
     }
+}
+
+#[test]
+fn preview_and_status_estimate_the_same_time() {
+    let mut world = form_cluster(1, one_release());
+    run_until_step(&mut world, Step::Draining);
+    let mut view = world.view(world.log.leader.unwrap());
+    for host in view.hosts.values_mut() {
+        if let Liveness::Recent { sample, .. } = &mut host.liveness {
+            let remarks = &mut Arc::make_mut(sample).remarks;
+            remarks.restart_ms = Some(70_000);
+            remarks.skips_balancer_waits = Some(true);
+        }
+    }
+    let state = leader_state(&mut world);
+    state.head.version = Cluster::FIFTH;
+    let plan = state.plans.get_mut(&PlanId(1)).unwrap();
+    plan.strategy = Strategy::default();
+    plan.cost.first_drain_run_ms = None;
+    let spec = Spec {
+        release: plan.release.clone(),
+        drain_ms: None,
+        nodes: None,
+        strategy: Strategy::default(),
+        data: Default::default(),
+        kept_waits: Default::default(),
+    };
+    let mut preview = predict(state, &view, &spec);
+    for node in preview.waves.iter_mut().flatten() {
+        node.forecast.skips_balancer_waits = true;
+    }
+    deduct_skipped_waits(&mut preview, &spec, Cluster::FIFTH);
+    assert_eq!(
+        preview.takes_ms,
+        3 * (70_000 + spec.strategy.deadlines.soak.0)
+    );
+
+    let hosts = view
+        .hosts
+        .into_iter()
+        .map(|(name, host)| (name, host.into()));
+    let inputs = SummaryInputs {
+        cluster: "c".to_owned(),
+        hosts: hosts.collect(),
+        waits: Vec::new(),
+        has_leader: true,
+        peer_error: None,
+        wall_ms: state.head.clock.wall_ms,
+    };
+    let read = StateRead {
+        state: Arc::new(state.clone()),
+        stale_ms: None,
+    };
+    let progress = Summary::new(&read, inputs).progress.unwrap();
+    assert_eq!(progress.left_ms, Some(preview.takes_ms));
 }

@@ -8,6 +8,8 @@ use crate::base::duration::Millis;
 pub const CLIENT_WAIT: Millis = Millis::seconds(30);
 /// Linux repeats a SYN about every second up to this time, and then at 11, 19 and 35 s.
 pub const SHORT_WAIT: Millis = Millis::seconds(7);
+/// The last of those repeats within `CLIENT_WAIT`. After a longer restart, the first clients have given up.
+pub const LAST_RETRY: Millis = Millis::seconds(19);
 
 /// Identifies one unbroken period in which the host refused every client of its database. If two
 /// moments have the same fence, no client wrote in between.

@@ -12,6 +12,7 @@ pub mod shut_out;
 mod start;
 pub mod status;
 pub mod task;
+pub mod timing;
 pub mod trial;
 pub mod unknown;
 

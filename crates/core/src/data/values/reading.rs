@@ -119,6 +119,36 @@ pub enum Amount {
 }
 
 impl Reading {
+    /// Adds a reading of other models.
+    pub fn absorb(&mut self, other: Self) {
+        let Self {
+            models,
+            states,
+            sealed,
+            unread_files,
+            contents,
+            encodings,
+            unsaved,
+            changing,
+            lasting,
+            oldest,
+            has_running_request,
+            run,
+        } = other;
+        self.models.extend(models);
+        self.states.extend(states);
+        self.sealed.extend(sealed);
+        self.unread_files.extend(unread_files);
+        self.contents.extend(contents);
+        self.encodings.extend(encodings);
+        self.unsaved.extend(unsaved);
+        self.changing.extend(changing);
+        self.lasting.extend(lasting);
+        self.oldest.extend(oldest);
+        self.has_running_request |= has_running_request;
+        self.run = self.run.take().or(run);
+    }
+
     pub fn items(&self, model: &str) -> Option<&Items> {
         match self.models.get(model)? {
             Count::Exact(items) | Count::Approximate(items) => Some(items),

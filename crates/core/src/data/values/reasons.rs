@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::carry::{Export, SETTINGS};
 use super::copy::CopyId;
-use super::fence::{CLIENT_WAIT, SHORT_WAIT};
+use super::fence::{CLIENT_WAIT, LAST_RETRY, SHORT_WAIT};
 use super::reading::{Amount, Loss};
 use super::status::LostData;
 use super::unknown::{Unknown, WrongState};
@@ -150,12 +150,17 @@ pub enum Finding {
         format_duration((.took_ms / TIMING_STEP_MS + 1).saturating_mul(TIMING_STEP_MS))
     )]
     RollbackRestart { took_ms: u64 },
-    /// The rehearsal's estimate, if it exceeds `SHORT_WAIT`.
     #[error(
-        "direct clients will wait for {} or more during the restart, and are refused after {CLIENT_WAIT}; check their timeouts",
-        format_duration((.took_ms / TIMING_STEP_MS * TIMING_STEP_MS).max(SHORT_WAIT.0))
+        "direct clients will wait for {} during the restart, according to the rehearsal; check their timeouts",
+        format_duration(*.took_ms)
     )]
     LongWait { took_ms: u64 },
+    #[error(
+        "direct clients will wait for {} during the restart, according to the rehearsal, so requests will fail: \
+         Aegis's own clients give up if a restart exceeds {LAST_RETRY}, and all clients are refused after {CLIENT_WAIT}",
+        format_duration(*.took_ms)
+    )]
+    RequestsWillFail { took_ms: u64 },
     #[error("found {0} to carry across the restart")]
     WillCarry(Export),
     #[error("carried {0} across the restart")]
@@ -207,6 +212,17 @@ pub enum Finding {
 }
 
 impl Finding {
+    /// Returns what an operator should know about a restart of this length, if anything.
+    pub const fn of_wait(took_ms: u64) -> Option<Self> {
+        if took_ms > LAST_RETRY.0 {
+            Some(Self::RequestsWillFail { took_ms })
+        } else if took_ms > SHORT_WAIT.0 {
+            Some(Self::LongWait { took_ms })
+        } else {
+            None
+        }
+    }
+
     pub const fn is_lost(&self) -> bool {
         matches!(self, Self::Lost(_))
     }

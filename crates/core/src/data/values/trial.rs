@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::copy::CopyId;
 use super::other_files::OtherFiles;
 use super::reading::Reading;
+use super::timing::RestartTimes;
 use crate::base::digest::Digest;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -36,6 +37,8 @@ pub struct TrialOutcome {
     /// The files that no model explains, after each clean stop.
     #[serde(default)]
     pub stops: Vec<OtherFiles>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub times: Option<RestartTimes>,
 }
 
 /// The export of one model into a copy of its own.

@@ -69,10 +69,26 @@ fn comparison_precedes_the_last_probe_and_clients_return_after_it() {
     harness.commit_intent(update());
     let intent = harness.applied.intent.as_mut().unwrap();
     (intent.data_policy, intent.deadlines.health_successes) = (Some(DataPolicy::default()), 6);
-    for (effect, probes) in [("compare_data", 5), ("replay_writes", 6)] {
+    for (effect, probes) in [("compare_data", 4), ("replay_writes", 6)] {
         harness.run_until_effect(effect);
         assert_eq!(harness.host.memory.good_probes, probes, "{effect}");
     }
+}
+
+#[test]
+fn only_the_first_comparison_starts_a_probe_early() {
+    let mut harness = Harness::new();
+    harness.commit_intent(update());
+    let intent = harness.applied.intent.as_mut().unwrap();
+    intent.data_policy = Some(DataPolicy::default());
+    intent.deadlines.health_successes = 4;
+    let interval = intent.deadlines.health_interval;
+    harness.run_until_effect("compare_data");
+    assert_eq!(harness.host.memory.good_probes, 2);
+    let mut work = harness.host.ledger.work.clone().unwrap();
+    assert_eq!(work.comparison_lead(), Some(interval));
+    work.failed_attempts = 1;
+    assert_eq!(work.comparison_lead(), None);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::path::Path;
 use aegis_updates_core::data::reading::Items;
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::plans::version::is_below;
-use futures_util::future::try_join_all;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ use crate::process::launch::Launch;
 
 pub(crate) const VAULT_MODEL: &str = "vault";
 pub(crate) const TRANSIT_KEYS: &str = "transit keys";
-const CONCURRENT_READS: usize = 4;
+const CONCURRENT_READS: usize = 8;
 const SECRETS_PATH: &str = "/api/v1/vault/secrets";
 /// `{"secrets":{}}`, with the nonce and the tag of its encryption.
 const EMPTY_VAULT_BYTES: u64 = 42;
@@ -153,8 +153,7 @@ impl Aegis {
                 self.read_secret(name).await?
             };
             if current.is_none() {
-                self.call_secret(Method::PUT, name, Some(&json!({ "value": value })))
-                    .await?;
+                self.write_secret(name, value).await?;
                 written.push(name.clone());
             } else if current.as_ref() != Some(value) {
                 replaced.0.insert(name.clone(), value.clone());
@@ -168,12 +167,16 @@ impl Aegis {
         }
     }
 
-    async fn read_each(&self, names: &[String]) -> Result<Vec<Option<String>>, Unknown> {
-        let mut values = Vec::new();
-        for names in names.chunks(CONCURRENT_READS) {
-            values.extend(try_join_all(names.iter().map(|it| self.read_secret(it))).await?);
-        }
-        Ok(values)
+    pub(crate) async fn write_secret(&self, name: &str, value: &str) -> Result<(), Unknown> {
+        let body = json!({ "value": value });
+        self.call_secret(Method::PUT, name, Some(&body))
+            .await
+            .map(drop)
+    }
+
+    pub(crate) async fn read_each(&self, names: &[String]) -> Result<Vec<Option<String>>, Unknown> {
+        let reads = stream::iter(0..names.len()).map(|index| self.read_secret(&names[index]));
+        reads.buffered(CONCURRENT_READS).try_collect().await
     }
 
     pub(crate) async fn list_secrets(&self) -> Result<Vec<String>, Unknown> {

@@ -3,9 +3,11 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek as _, SeekFrom, Write};
+use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use rustix::fs::Advice;
 use rustix::io::Errno;
 
 use crate::system::background;
@@ -15,6 +17,8 @@ const CHUNK_SIZE: usize = 256 << 10;
 const UNSYNCED_MAX: usize = 16 << 20;
 /// The same limit for a low-priority thread. An SSD writes this much in a few milliseconds.
 pub(crate) const PACED_BATCH_SIZE: usize = 1 << 20;
+/// The writeback starts after this many bytes, so that the disk works while the next ones are copied.
+const WRITEBACK_SIZE: usize = 2 << 20;
 /// The longest pause of a low-priority thread after a sync.
 const PAUSE_MAX: Duration = Duration::from_millis(5);
 /// A sync that takes this long indicates a congested disk.
@@ -121,7 +125,7 @@ impl<'a> ThrottledWriter<'a> {
         Self::with_pacing(file, background::has_low_priority())
     }
 
-    const fn with_pacing(file: &'a File, is_paced: bool) -> Self {
+    pub(crate) const fn with_pacing(file: &'a File, is_paced: bool) -> Self {
         let batch_size = if is_paced {
             PACED_BATCH_SIZE
         } else {
@@ -133,6 +137,14 @@ impl<'a> ThrottledWriter<'a> {
             batch_size,
             is_paced,
         }
+    }
+
+    /// Starts to write the last `bytes` to the disk, without waiting. Only a sync makes them durable.
+    fn start_writeback(&mut self, bytes: u64) -> io::Result<()> {
+        let start = self.file.stream_position()?.saturating_sub(bytes);
+        // For dirty pages, this advice only starts their writeback.
+        let _ = rustix::fs::fadvise(self.file, start, NonZeroU64::new(bytes), Advice::DontNeed);
+        Ok(())
     }
 
     #[expect(
@@ -166,9 +178,12 @@ fn next_batch_size(current: usize, sync_time: Duration) -> usize {
 impl Write for ThrottledWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file.write(bytes)?;
+        let waiting = self.unsynced % WRITEBACK_SIZE + written;
         self.unsynced += written;
         if self.unsynced >= self.batch_size {
             self.sync_batch()?;
+        } else if waiting >= WRITEBACK_SIZE {
+            self.start_writeback(waiting as u64)?;
         }
         Ok(written)
     }

@@ -23,6 +23,7 @@ use aegis_updates_core::data::unknown::Unknown;
 use futures_util::future::join_all;
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep_until};
 
 use self::models::{CONSENT, DOCUMENTS, GRAPH, KEYS, Model, ROLES, SERIES, SQL, USERS};
 pub(crate) use self::requests::{
@@ -42,7 +43,20 @@ pub struct Context {
     pub known: KnownItems,
     /// The graph's counts, if it is known to be unchanged. Counting it means downloading it.
     pub graph: Option<Items>,
+    /// Until then, only the slow parts run: the survey, and the download of a large graph.
+    pub not_before: Option<Instant>,
     pub unix_ms: u64,
+}
+
+impl Context {
+    /// Waits until `not_before`, and returns whether that was still ahead.
+    pub(crate) async fn wait_if_early(&self) -> bool {
+        let Some(moment) = self.not_before.filter(|it| Instant::now() < *it) else {
+            return false;
+        };
+        sleep_until(moment).await;
+        true
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -101,38 +115,27 @@ impl Aegis {
             Err(why) => return Err(why),
         }
         let graph = async {
-            match &context.graph {
-                Some(items) => Ok(items.clone()),
-                None => self.count_listed(GRAPH, GRAPH.name).await,
+            if let Some(items) = &context.graph {
+                return Ok(items.clone());
             }
+            let counted = self.count_listed(GRAPH, GRAPH.name).await;
+            if context.wait_if_early().await {
+                return self.count_listed(GRAPH, GRAPH.name).await;
+            }
+            counted
+        };
+        let vault = async {
+            context.wait_if_early().await;
+            self.vault_status().await
         };
         // The counts follow the survey, or the file of a new collection would look unread.
         let others = async {
-            let (survey, mut reading) = (survey.await?.unwrap_or_default(), Reading::default());
-            // In this order, the documents precede the time series, whose count needs them.
-            for (name, counter) in self.models() {
-                let count = match name {
-                    _ if name == GRAPH.name => continue,
-                    _ if name == SERIES.name => {
-                        self.count_points(&survey, context, &mut reading).await
-                    }
-                    _ if name == SQL.name => self.count_rows(&survey, context, &mut reading).await,
-                    _ if name == KEYS.name => self.count_keys(&survey, &mut reading).await,
-                    _ if name == CONSENT.name => self.count_consent(&mut reading).await,
-                    _ if name == DOCUMENTS.name => self.count_documents().await.map(Count::Exact),
-                    _ if name == USERS.name => {
-                        self.count_listed(USERS, name).await.map(Count::Exact)
-                    }
-                    _ if name == ROLES.name => {
-                        self.count_listed(ROLES, name).await.map(Count::Exact)
-                    }
-                    _ => self.count_added(name, counter).await.map(Count::Exact),
-                };
-                record(&mut reading, name, count)?;
-            }
+            let survey = survey.await?.unwrap_or_default();
+            context.wait_if_early().await;
+            let reading = self.count_surveyed(&survey, context).await?;
             Ok::<_, Unknown>((reading, survey))
         };
-        let (others, graph, vault) = tokio::join!(others, graph, self.vault_status());
+        let (others, graph, vault) = tokio::join!(others, graph, vault);
         let (mut reading, survey) = others?;
         record(&mut reading, GRAPH.name, graph.map(Count::Exact))?;
         if vault.as_ref().is_ok_and(|it| it.sealed) {
@@ -148,6 +151,46 @@ impl Aegis {
         }
         survey.describe_files(&mut reading);
         Ok((reading, survey))
+    }
+
+    /// Counts all stored models but the graph, concurrently.
+    async fn count_surveyed(&self, survey: &Survey, context: &Context) -> Result<Reading, Unknown> {
+        let mut models = self.models();
+        models.retain(|name, _| ![GRAPH.name, SERIES.name].contains(name));
+        let counts = models
+            .iter()
+            .map(|(name, it)| self.read_model(name, it, survey, context));
+        let mut reading = Reading::default();
+        for part in join_all(Vec::from_iter(counts)).await {
+            reading.absorb(part?);
+        }
+        Ok(reading)
+    }
+
+    /// Counts one model. The documents come with the time series, whose count needs them.
+    async fn read_model(
+        &self,
+        name: &str,
+        counter: &Counter,
+        survey: &Survey,
+        context: &Context,
+    ) -> Result<Reading, Unknown> {
+        let mut reading = Reading::default();
+        let count = match name {
+            _ if name == SQL.name => self.count_rows(survey, context, &mut reading).await,
+            _ if name == KEYS.name => self.count_keys(survey, &mut reading).await,
+            _ if name == CONSENT.name => self.count_consent(&mut reading).await,
+            _ if name == DOCUMENTS.name => self.count_documents().await.map(Count::Exact),
+            _ if name == USERS.name => self.count_listed(USERS, name).await.map(Count::Exact),
+            _ if name == ROLES.name => self.count_listed(ROLES, name).await.map(Count::Exact),
+            _ => self.count_added(name, counter).await.map(Count::Exact),
+        };
+        record(&mut reading, name, count)?;
+        if name == DOCUMENTS.name {
+            let points = self.count_points(survey, context, &mut reading).await;
+            record(&mut reading, SERIES.name, points)?;
+        }
+        Ok(reading)
     }
 
     /// Checks that the server can be counted, which usually takes one cheap request. It cannot only if

@@ -45,6 +45,7 @@ async fn count(aegis: Aegis, file: &str) -> Result<Reading, Unknown> {
         server: Server::Trial,
         known: KnownItems::default(),
         graph: None,
+        not_before: None,
         unix_ms: 0,
     };
     Ok(adapter

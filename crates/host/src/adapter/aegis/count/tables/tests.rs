@@ -164,6 +164,7 @@ fn compressed_database_is_unread_only_if_the_first_save_omits_it() {
             },
             known: KnownItems::default(),
             graph: None,
+            not_before: None,
             unix_ms,
         };
         let actual = is_unread(&survey.databases["shop"], &survey, &context);

@@ -1,0 +1,40 @@
+//! Estimates how long a plan takes, for its preview, its progress and its rollback.
+
+use std::collections::BTreeSet;
+
+use super::balancer_waits::BalancerWait;
+use super::deadlines::Deadlines;
+use crate::base::duration::Millis;
+
+/// The typical time to stop, start and verify a database, and for its peers to see it again.
+const TYPICAL_RESTART: Millis = Millis::seconds(5);
+
+/// What is known about the update of one node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Pace {
+    /// The forecast of its last rehearsal.
+    pub restart_ms: Option<u64>,
+    pub skips_balancer_waits: bool,
+}
+
+/// Returns the time for these nodes, `at_once` at a time, if nothing blocks or fails. `optional` are
+/// the waits that a host may skip.
+pub fn duration(
+    nodes: &[Pace],
+    at_once: u32,
+    deadlines: &Deadlines,
+    optional: &BTreeSet<BalancerWait>,
+) -> Millis {
+    let node_ms = |pace: &Pace| {
+        let restart_ms = pace.restart_ms.unwrap_or(0).max(TYPICAL_RESTART.0);
+        [BalancerWait::DrainGrace, BalancerWait::ReadySettle]
+            .into_iter()
+            .filter(|wait| !(pace.skips_balancer_waits && optional.contains(wait)))
+            .map(|wait| wait.duration(deadlines).0)
+            .chain([deadlines.soak.0])
+            .fold(restart_ms, u64::saturating_add)
+    };
+    let batches = nodes.chunks(at_once.max(1) as usize);
+    let slowest = batches.filter_map(|batch| batch.iter().map(node_ms).max());
+    Millis(slowest.fold(0, u64::saturating_add))
+}

@@ -1,0 +1,90 @@
+//! Times the parts of a restart that a trial does not otherwise perform: the copy at full speed, and
+//! the import of the secrets.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::time::Duration;
+
+use aegis_updates_core::data::timing::extrapolate_writes;
+use rustix::fs::{Mode, OFlags};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::adapter::aegis::Aegis;
+use crate::binary::install::copy::ThrottledWriter;
+
+const COPY_SAMPLE_BYTES: u64 = 32 << 20;
+const IMPORT_SAMPLE_TIME: Duration = Duration::from_secs(3);
+
+/// Asks a trial to time the restart of one of its binaries.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct Timing {
+    /// The index of that binary's step.
+    pub step: usize,
+    pub vault: Option<VaultSize>,
+}
+
+/// Describes the live vault. The secrets themselves never reach a trial.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct VaultSize {
+    pub secrets: u64,
+    pub mean_bytes: usize,
+}
+
+/// Returns the time for a restart's copy of `bytes` into `directory`. The trial's own copy took
+/// `paced`, which is only an upper limit, because it yields to the live database. Blocking.
+pub(super) fn time_copy(directory: &Path, bytes: u64, paced: Duration) -> Duration {
+    if bytes < COPY_SAMPLE_BYTES {
+        return paced;
+    }
+    match time_write(directory) {
+        Ok(sample) => paced.min(sample.mul_f64(bytes as f64 / COPY_SAMPLE_BYTES as f64)),
+        Err(_) => paced,
+    }
+}
+
+fn time_write(directory: &Path) -> io::Result<Duration> {
+    // The file has no name, so a killed trial leaves nothing behind.
+    let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+    let file = File::from(rustix::fs::open(directory, flags, Mode::RUSR)?);
+    // A file system could compress a repeated byte to nothing.
+    let mut chunk = vec![0; 1 << 20];
+    aws_lc_rs::rand::fill(&mut chunk).map_err(io::Error::other)?;
+    let mut writer = ThrottledWriter::with_pacing(&file, false);
+    let began = Instant::now();
+    for _ in 0..COPY_SAMPLE_BYTES / chunk.len() as u64 {
+        writer.write_all(&chunk)?;
+    }
+    file.sync_data()?;
+    Ok(began.elapsed())
+}
+
+/// Returns the time to export and import a vault of this size. It writes placeholder secrets, so
+/// `aegis` must be a trial's process that has already been counted.
+///
+/// A failed request only ends the sample. The restart itself judges a binary that refuses the import.
+pub(super) async fn time_secrets(aegis: &Aegis, vault: VaultSize) -> Duration {
+    let mut writes = Vec::new();
+    // A binary that has kept the secrets needs no import.
+    if aegis.has_secrets().await == Ok(false) {
+        let value = "x".repeat(vault.mean_bytes);
+        let began = Instant::now();
+        while began.elapsed() < IMPORT_SAMPLE_TIME && (writes.len() as u64) < vault.secrets {
+            let name = format!("rehearsal-{}", writes.len());
+            let sent = Instant::now();
+            let written = aegis.write_secret(&name, &value).await;
+            writes.push(sent.elapsed());
+            if written.is_err() {
+                break;
+            }
+        }
+    }
+    let names = aegis.list_secrets().await.unwrap_or_default();
+    let began = Instant::now();
+    let _ = aegis.read_each(&names).await;
+    let scale = vault.secrets as f64 / names.len().max(1) as f64;
+    // Each secret is read before the stop, and again after the start.
+    let reads = began.elapsed().mul_f64(2.0 * scale);
+    reads + extrapolate_writes(&writes, vault.secrets)
+}
