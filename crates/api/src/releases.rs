@@ -106,6 +106,8 @@ pub struct Release {
     /// Whether the release changes the data irreversibly. Without a data-directory copy, it cannot
     /// be rolled back once a node has started it.
     pub irreversible: bool,
+    // Inlined, because the schema `Activation` is a whole response, and so requires `success`.
+    #[schema(inline)]
     pub activation: Activation,
 }
 
