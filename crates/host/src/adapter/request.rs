@@ -55,15 +55,23 @@ pub(crate) fn client_from(
     timeout: Duration,
     trust: TlsTrust,
 ) -> Result<Client, Error> {
-    http_client::builder(trust)
-        .local_address(source)
-        .redirect(Policy::none())
-        .timeout(timeout)
+    builder(source, timeout, trust)
         // Do not pool connections. An idle one would count as a client while the database is being
         // drained.
         .pool_max_idle_per_host(0)
         .build()
         .map_err(Error::Client)
+}
+
+pub(crate) fn builder(
+    source: Option<IpAddr>,
+    timeout: Duration,
+    trust: TlsTrust,
+) -> reqwest::ClientBuilder {
+    http_client::builder(trust)
+        .local_address(source)
+        .redirect(Policy::none())
+        .timeout(timeout)
 }
 
 /// Sends `request` and reads the whole response. `url` is used only in errors.

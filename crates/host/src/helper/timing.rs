@@ -68,12 +68,13 @@ pub(super) async fn time_secrets(aegis: &Aegis, vault: VaultSize) -> Duration {
     let mut writes = Vec::new();
     // A binary that has kept the secrets needs no import.
     if aegis.has_secrets().await == Ok(false) {
+        let endpoint = aegis.batch_endpoint();
         let value = "x".repeat(vault.mean_bytes);
         let began = Instant::now();
         while began.elapsed() < IMPORT_SAMPLE_TIME && (writes.len() as u64) < vault.secrets {
             let name = format!("rehearsal-{}", writes.len());
             let sent = Instant::now();
-            let written = aegis.write_secret(&name, &value).await;
+            let written = aegis.write_secret(&endpoint, &name, &value).await;
             writes.push(sent.elapsed());
             if written.is_err() {
                 break;

@@ -19,7 +19,7 @@ mod values;
 pub(crate) mod vault;
 
 use std::collections::BTreeMap;
-use std::net::UdpSocket;
+use std::net::{IpAddr, UdpSocket};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -200,19 +200,36 @@ impl Aegis {
     }
 
     fn client_for(&self, address: &str) -> &Client {
-        let marker = self.fence_marker.as_ref();
         if address != self.settings.address {
-            &self.peer_client
-        } else if marker.is_some_and(|it| it.exists()) {
-            &self.fenced_client
-        } else if marker.is_some_and(|it| it.with_extension("v6").exists())
-            // The file can survive a reboot, which removes the address.
-            && UdpSocket::bind((FENCE_SOURCE_V6, 0)).is_ok()
-        {
-            &self.fenced_client_v6
-        } else {
-            &self.client
+            return &self.peer_client;
         }
+        match self.exempt_source() {
+            Some(IpAddr::V4(_)) => &self.fenced_client,
+            Some(IpAddr::V6(_)) => &self.fenced_client_v6,
+            None => &self.client,
+        }
+    }
+
+    /// Returns a client of the local server that keeps its connections until it is dropped.
+    fn pooling_client(&self) -> Result<Client, Error> {
+        let trust = match &self.ca_file {
+            Some(file) => file.trust(Server::Local, self.settings.tls_name.as_deref())?,
+            None => TlsTrust::NoCertificates,
+        };
+        let builder = request::builder(self.exempt_source(), self.settings.timeout, trust);
+        builder.build().map_err(Error::Client)
+    }
+
+    /// Returns the source address that the listener lets through, if one runs.
+    fn exempt_source(&self) -> Option<IpAddr> {
+        let marker = self.fence_marker.as_ref()?;
+        if marker.exists() {
+            return Some(FENCE_SOURCE.into());
+        }
+        // The file can survive a reboot, which removes the address.
+        let has_ipv6_source =
+            marker.with_extension("v6").exists() && UdpSocket::bind((FENCE_SOURCE_V6, 0)).is_ok();
+        has_ipv6_source.then_some(FENCE_SOURCE_V6.into())
     }
 
     pub fn probe_arguments(&self) -> &[String] {

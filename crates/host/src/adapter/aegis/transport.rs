@@ -20,7 +20,7 @@ const PEER_PAUSES_MAX: u32 = 10;
 
 /// One server, and how this host reaches it now.
 #[derive(Clone)]
-pub(super) struct Endpoint {
+pub(crate) struct Endpoint {
     client: Client,
     origin: String,
     /// The server's address, unless it is the local one.
@@ -68,6 +68,16 @@ impl Aegis {
             } else {
                 LOCAL_PAUSES_MAX
             },
+        }
+    }
+
+    /// Returns the local server's endpoint for a batch of requests, which then share their connections.
+    /// Drop it afterwards, because an idle connection counts as a client.
+    pub(crate) fn batch_endpoint(&self) -> Endpoint {
+        let endpoint = self.endpoint(&self.settings.address);
+        match self.pooling_client() {
+            Ok(client) => Endpoint { client, ..endpoint },
+            Err(_) => endpoint,
         }
     }
 

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use super::Aegis;
 use super::count::{bad_response, encode_path_segment};
+use super::transport::Endpoint;
 use crate::process::launch::Launch;
 
 pub(crate) const VAULT_MODEL: &str = "vault";
@@ -144,16 +145,17 @@ impl Aegis {
         }
         let (mut has_only_ours, mut written) = (status.secret_count == 0, Vec::new());
         let mut replaced = Secrets::default();
+        let endpoint = self.batch_endpoint();
         // Simultaneous writes would share the vault's temporary file.
         for (name, value) in &secrets.0 {
             has_only_ours &= is_fenced();
             let current = if has_only_ours {
                 None
             } else {
-                self.read_secret(name).await?
+                self.read_secret(&endpoint, name).await?
             };
             if current.is_none() {
-                self.write_secret(name, value).await?;
+                self.write_secret(&endpoint, name, value).await?;
                 written.push(name.clone());
             } else if current.as_ref() != Some(value) {
                 replaced.0.insert(name.clone(), value.clone());
@@ -167,15 +169,22 @@ impl Aegis {
         }
     }
 
-    pub(crate) async fn write_secret(&self, name: &str, value: &str) -> Result<(), Unknown> {
+    pub(crate) async fn write_secret(
+        &self,
+        endpoint: &Endpoint,
+        name: &str,
+        value: &str,
+    ) -> Result<(), Unknown> {
         let body = json!({ "value": value });
-        self.call_secret(Method::PUT, name, Some(&body))
+        self.call_secret(endpoint, Method::PUT, name, Some(&body))
             .await
             .map(drop)
     }
 
     pub(crate) async fn read_each(&self, names: &[String]) -> Result<Vec<Option<String>>, Unknown> {
-        let reads = stream::iter(0..names.len()).map(|index| self.read_secret(&names[index]));
+        let endpoint = self.batch_endpoint();
+        let reads =
+            stream::iter(0..names.len()).map(|index| self.read_secret(&endpoint, &names[index]));
         reads.buffered(CONCURRENT_READS).try_collect().await
     }
 
@@ -185,8 +194,12 @@ impl Aegis {
             .map_err(|_| bad_response("the vault does not list its secrets".to_owned()))
     }
 
-    async fn read_secret(&self, name: &str) -> Result<Option<String>, Unknown> {
-        match self.call_secret(Method::GET, name, None).await {
+    async fn read_secret(
+        &self,
+        endpoint: &Endpoint,
+        name: &str,
+    ) -> Result<Option<String>, Unknown> {
+        match self.call_secret(endpoint, Method::GET, name, None).await {
             Err(Unknown::NotCountable) => Ok(None),
             secret => Ok(secret?["value"].as_str().map(str::to_owned)),
         }
@@ -194,6 +207,7 @@ impl Aegis {
 
     async fn call_secret(
         &self,
+        endpoint: &Endpoint,
         method: Method,
         name: &str,
         body: Option<&Value>,
@@ -201,10 +215,10 @@ impl Aegis {
         let path = format!("{SECRETS_PATH}/{}", encode_path_segment(name));
         let response = async {
             if method != Method::GET {
-                return self.call(method, &path, body).await;
+                return self.call_at(endpoint, method, &path, body).await;
             }
             // A secret can exceed the limit for short responses.
-            let bytes = self.stream(&path, None).await?.bytes().await;
+            let bytes = self.stream_at(endpoint, &path).await?.bytes().await;
             let bytes = bytes.map_err(|_| Unknown::failed("the vault's response is incomplete"))?;
             serde_json::from_slice(&bytes)
                 .map_err(|_| bad_response("the vault's response is not JSON".to_owned()))

@@ -48,15 +48,29 @@ impl Aegis {
         path: &str,
         body: Option<&Value>,
     ) -> Result<Value, Unknown> {
+        let endpoint = self.endpoint(&self.settings.address);
+        self.call_at(&endpoint, method, path, body).await
+    }
+
+    pub(crate) async fn call_at(
+        &self,
+        endpoint: &Endpoint,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Value, Unknown> {
         let customize = |request| match body {
             Some(body) => with_count_options(request).json(body),
             None => with_count_options(request),
         };
-        let response = self
-            .send_with(method, &self.settings.address, path, customize)
-            .await;
+        let response = async {
+            let response = self
+                .send_logged_in(endpoint, method, path, customize)
+                .await?;
+            parse(request::read(response, &endpoint.url(path)).await?)
+        };
         response
-            .and_then(parse)
+            .await
             .map_err(|error| self.unknown_for_route(error))
     }
 
@@ -67,6 +81,16 @@ impl Aegis {
         body: Option<&Value>,
     ) -> Result<Response, Unknown> {
         let response = self.send_streaming(path, body).await;
+        response.map_err(|error| self.unknown(error))
+    }
+
+    /// Like `stream`, for a GET at this endpoint.
+    pub(crate) async fn stream_at(
+        &self,
+        endpoint: &Endpoint,
+        path: &str,
+    ) -> Result<Response, Unknown> {
+        let response = self.stream_from(endpoint.clone(), path, None).await;
         response.map_err(|error| self.unknown(error))
     }
 
