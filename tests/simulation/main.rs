@@ -76,6 +76,10 @@ fn simulate(seed: u64, keep_trace: bool) -> World {
 /// Simulates a seed and summarizes the run.
 fn run(simulate: Simulate, seed: u64, keep_trace: bool) -> SeedResult {
     let mut world = simulate(seed, keep_trace);
+    // Two builds that behave the same print the same hashes.
+    if std::env::var_os("HASHES").is_some() {
+        println!("seed {seed}: trace {}", world.trace.digest());
+    }
     let failure = world.oracle.violation().map(|violation| {
         let mut text = world.trace.tail().join("\n");
         text.push_str(&format!(
