@@ -36,8 +36,10 @@ pub mod config;
 mod connection;
 #[cfg(feature = "daemon")]
 pub mod daemon;
+mod error;
 pub mod maintenance;
 pub mod orchestrator;
+mod remedies;
 pub mod rollback;
 pub mod version;
 
@@ -67,7 +69,7 @@ pub mod binary {
     // Not exported as `Error`, which would be ambiguous for callers that also glob-import
     // `orchestrator` or `maintenance`.
     pub use aegis_updates_host::binary::Error as BinaryError;
-    pub use aegis_updates_host::binary::disk_space::{DiskSpace, SpaceShortage};
+    pub use aegis_updates_host::binary::disk_space::SpaceShortage;
     pub use aegis_updates_host::binary::fetch::download::Downloaded;
     pub use aegis_updates_host::binary::fetch::fetch_error::FetchError;
     pub use aegis_updates_host::binary::fetch::origin::Origin;
@@ -79,6 +81,7 @@ pub mod binary {
     };
     pub use aegis_updates_host::installation::install::Install;
     pub use aegis_updates_host::storage::files::Error as FileError;
+    pub use aegis_updates_host::storage::space::DiskSpace;
 }
 
 /// Probes a database's Aegis-style `/health` endpoint, with the same code that the daemon uses.

@@ -32,9 +32,6 @@ pub(crate) type LogId = openraft::alias::LogIdOf<Types>;
 pub(crate) type Vote = openraft::alias::VoteOf<Types>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Types>;
-pub(crate) type Snapshot = openraft::alias::SnapshotOf<Types, crate::store::SnapshotFile>;
-/// The handle to openraft's core task.
-pub(crate) type Raft = openraft::Raft<Types, crate::store::StateMachine>;
 pub(crate) type RaftMembership = openraft::Membership<u64, Node>;
 
 /// Identifies the candidate or leader that a vote is for.

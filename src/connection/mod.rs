@@ -11,10 +11,11 @@ use std::time::Duration;
 use aegis_updates_api::client::{Client, Endpoint, Settings};
 use aegis_updates_api::member::Consistency;
 use aegis_updates_core::base::address::{host_and_port, redact_url};
-use aegis_updates_host::installation::daemons::DEFAULT_SOCKET;
+use aegis_updates_host::daemons::DEFAULT_SOCKET;
 
+pub use self::selection::CONTROL_SOCKET_VARIABLE;
 pub(crate) use self::selection::Selector;
-use crate::orchestrator::{CONTROL_SOCKET_VARIABLE, Error};
+use crate::error::Error;
 
 const CONFIG_DIRECTORY: &str = "/etc/aegis-updates";
 /// The timeout of one request. It is longer than a leader election, so a request survives one.

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host::installation::daemons::{Daemon, DatabasePaths, list_configs, read_daemon};
+use aegis_updates_host::daemons::{Daemon, DatabasePaths, list_configs, read_daemon};
 
-use crate::orchestrator::{CONTROL_SOCKET_VARIABLE, Error};
+use crate::error::Error;
 
 /// The paths of a database. An empty path matches every database.
 #[derive(Debug, Clone, Default)]
@@ -82,6 +82,9 @@ fn cannot_choose(reason: &str, daemons: &[Daemon]) -> Error {
     }
     Error::new("no_daemon", detail)
 }
+
+/// The environment variable that overrides the path of the daemon's control socket.
+pub const CONTROL_SOCKET_VARIABLE: &str = "AEGIS_UPDATES_CONTROL_SOCKET";
 
 #[cfg(test)]
 mod tests {

@@ -28,15 +28,12 @@ mod create;
 mod lifecycle;
 mod nodes;
 pub mod options;
-mod remedies;
 mod wait;
 
-use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aegis_updates_api::client;
-use aegis_updates_api::client::{Client, UnreachableCause};
+use aegis_updates_api::client::Client;
 use aegis_updates_api::member::Consistency;
 use aegis_updates_api::plan::Plan;
 use aegis_updates_api::plans::{Execute, PlanResponse, PlanWriteResponse, RollBack};
@@ -45,11 +42,9 @@ pub use self::consensus::{ClusterStatus, MemberStatus};
 pub use self::lifecycle::{Finding, PlanReport};
 pub use self::options::PlanOptions;
 use self::wait::wait_for_completion;
-pub use crate::connection::Connection;
 use crate::connection::Selector;
-
-/// The environment variable that overrides the path of the daemon's control socket.
-pub const CONTROL_SOCKET_VARIABLE: &str = "AEGIS_UPDATES_CONTROL_SOCKET";
+pub use crate::connection::{CONTROL_SOCKET_VARIABLE, Connection};
+pub use crate::error::Error;
 
 /// Creates and controls the update plans of one cluster.
 #[derive(Debug, Clone)]
@@ -100,19 +95,6 @@ pub struct UpdatePlan {
 
 /// The status of a plan.
 pub use aegis_updates_api::plan::PlanStatus as UpdateStatus;
-
-/// An error from the daemon or from the library's own validation.
-///
-/// Every call to the daemon can fail with `no_daemon` if no local daemon can be selected, its control
-/// socket is missing or the daemon does not respond. A write can also fail with `outcome_unknown`,
-/// which means that it may have been applied.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Error {
-    /// A stable `snake_case` code: one of the HTTP API's, or one that the method documents.
-    pub code: String,
-    /// A human-readable description.
-    pub detail: String,
-}
 
 impl UpdateOrchestrator {
     /// Creates a client of the local daemon, without connecting to it.
@@ -262,41 +244,3 @@ impl From<Plan> for UpdatePlan {
         }
     }
 }
-
-impl Error {
-    pub(crate) fn new(code: &str, detail: String) -> Self {
-        Self {
-            code: code.to_owned(),
-            detail,
-        }
-    }
-}
-
-impl From<client::Error> for Error {
-    fn from(error: client::Error) -> Self {
-        let code = match &error {
-            client::Error::Unreachable { .. } => "no_daemon",
-            client::Error::OutcomeUnknown { .. } => "outcome_unknown",
-            client::Error::Refused(refused) => refused.body.code.as_str(),
-            client::Error::Setting { .. } => "internal",
-            client::Error::NotUnderstood { .. } => "not_understood",
-        };
-        let detail = match &error {
-            client::Error::Refused(refused) => remedies::describe(&refused.body),
-            client::Error::Unreachable {
-                cause: UnreachableCause::SocketAccessDenied,
-                ..
-            } => format!("{error}; run as root, or use `Connection::member` with a token"),
-            _ => error.to_string(),
-        };
-        Self::new(code, detail)
-    }
-}
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({})", self.detail, self.code)
-    }
-}
-
-impl std::error::Error for Error {}

@@ -7,7 +7,8 @@ use aegis_updates_api::plan::PlanStatus;
 use aegis_updates_api::plans::PlanResponse;
 use tokio::time::{Instant, sleep};
 
-use super::{Error, remedies};
+use super::Error;
+use crate::remedies;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long every member may be unavailable. It covers the reboot of a host.

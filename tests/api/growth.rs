@@ -18,7 +18,7 @@ use aegis_updates_core::plans::strategy::Strategy;
 use aegis_updates_core::state_machine::commands::{
     AcceptPermit, CancelPlan, ChangeSettings, Command, ExecutePlan, Tick,
 };
-use aegis_updates_core::state_machine::snapshots::fence;
+use aegis_updates_core::state_machine::snapshots::blocking_snapshot;
 use aegis_updates_server::control::machine::encode_submission;
 use aegis_updates_server::control::service::StatusService as _;
 use aegis_updates_server::control::snapshots;
@@ -134,7 +134,7 @@ async fn history() {
         rig.must_apply(ME, CancelPlan { plan }.into()).await;
         // The cluster periodically takes a state snapshot. Its write fence blocks new plans until
         // the snapshot is approved.
-        while fence(&rig.state()).is_some() {
+        while blocking_snapshot(&rig.state()).is_some() {
             tokio::task::yield_now().await;
         }
     }

@@ -8,7 +8,6 @@ use aegis_updates_core::data::copy::{CopyId, CopyInfo};
 use aegis_updates_core::data::status::{LossCause, LostData};
 use aegis_updates_core::fleet::observation::{Notice, Report};
 use aegis_updates_core::state_machine::commands::RaiseVersion;
-use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_host::cluster_link::{ClusterLink as _, ProposalError};
 use aegis_updates_server::control::agent_link::AgentLink;
 use aegis_updates_server::control::notifier::message::message;
@@ -133,7 +132,10 @@ async fn new_entries_are_not_appended_below_version_three() {
     assert!(
         matches!(
             result,
-            Err(ProposalError::Refused(Refusal::ClusterVersion { .. }))
+            Err(ProposalError::Refused {
+                code: "cluster_version",
+                ..
+            })
         ),
         "{result:?}"
     );

@@ -65,12 +65,7 @@ fn lower_layers_do_not_import_higher_ones() {
 const DATA_LAYERS: [&[&str]; 5] = [
     &["values"],
     &["records"],
-    &[
-        "evidence",
-        "data::outage",
-        "data::replication",
-        "data::routine",
-    ],
+    &["evidence", "data::outage", "data::replication"],
     &["decision", "data::fence"],
     &["procedure", "data::host"],
 ];

@@ -9,9 +9,9 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::plans::origins::Origins;
 use aegis_updates_host::binary::fetch::download::Downloaded;
-use aegis_updates_host::binary::fetch::peer_fetch;
-use aegis_updates_host::binary::fetch::peer_fetch::FetchTarget;
 use aegis_updates_host::binary::{Client, Error, FetchConfig, Limits, download_binary};
+use aegis_updates_host::executor::peer_fetch;
+use aegis_updates_host::executor::peer_fetch::FetchTarget;
 use aegis_updates_testbed::support::origin::{Mode, Origin};
 use aegis_updates_testbed::support::paced_clock::pace_clock;
 

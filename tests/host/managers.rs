@@ -14,8 +14,9 @@ use aegis_updates_host::binary::install::running::copy_running_binary;
 use aegis_updates_host::binary::{apply_binary, prepare};
 use aegis_updates_host::installation::install::Install;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
+use aegis_updates_host::process::identity::ProcessIdentity;
 use aegis_updates_host::process::{
-    ExternalManager, Pm2, ProcessIdentity, ProcessManager, Systemd, proc, relocation,
+    ExternalManager, Pm2, ProcessManager, Systemd, proc, relocation,
 };
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;

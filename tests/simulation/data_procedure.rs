@@ -10,7 +10,7 @@ mod whole_copy;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::copy::{CopyId, REPLACED_KEPT_MS};
 use aegis_updates_core::data::procedure;
-use aegis_updates_core::data::reasons::{Finding, Hold};
+use aegis_updates_core::data::reasons::{Finding, Objection};
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::DataTask;
 use aegis_updates_core::plans::data_policy::DataPolicy;
@@ -102,7 +102,7 @@ fn restart(host: &mut ModelHost<'_>, task: &DataTask) {
     host.host.model.running = Some(process);
 }
 
-fn verify(host: &mut ModelHost<'_>) -> Result<Vec<Finding>, Hold> {
+fn verify(host: &mut ModelHost<'_>) -> Result<Vec<Finding>, Objection> {
     complete(procedure::verify(host))
 }
 
@@ -178,7 +178,7 @@ fn possible_loss_fails_the_node_if_the_cluster_cannot_record_it() {
         let mut task = update_to("bad");
         task.cannot_record_loss = true;
         restart(host, &task);
-        assert!(matches!(verify(host), Err(Hold::Missing(_))));
+        assert!(matches!(verify(host), Err(Objection::Missing(_))));
     });
 }
 
@@ -190,8 +190,11 @@ fn restore_that_would_restore_nothing_is_refused() {
             // A running model database is always countable.
             host.host.model.running = None;
             edit_records(host, |it| it["is_uncountable"] = json!(is_uncountable));
-            let hold = complete(procedure::rehearse(host, &task)).unwrap_err();
-            assert!(matches!(hold, Hold::NothingToRestore { .. }), "{hold}");
+            let objection = complete(procedure::rehearse(host, &task)).unwrap_err();
+            assert!(
+                matches!(objection, Objection::NothingToRestore { .. }),
+                "{objection}"
+            );
         });
     }
 }
@@ -209,7 +212,7 @@ fn only_the_verified_binary_turns_the_checks_off() {
         with_host(config, |host| {
             host.host.model.running = None;
             let refusal = complete(procedure::rehearse(host, &update_to("new"))).err();
-            let expected = is_countable.then_some(Hold::NotRehearsed(Unknown::NotCountable));
+            let expected = is_countable.then_some(Objection::NotRehearsed(Unknown::NotCountable));
             assert_eq!(refusal, expected);
             assert_eq!(host.host.data.records.is_uncountable(), !is_countable);
         });
@@ -231,7 +234,7 @@ fn release_without_routes_fails_after_an_uncounted_origin() {
         restart(host, &task);
         host.host.data.stalled_until_ms = 0;
         let result = verify(host);
-        assert!(matches!(result, Err(Hold::Missing(_))), "{result:?}");
+        assert!(matches!(result, Err(Objection::Missing(_))), "{result:?}");
     });
 }
 
@@ -249,7 +252,7 @@ fn counted_database_without_routes_needs_one_skipped_rehearsal() {
     with_host(config, |host| {
         edit_records(host, |it| it["last_reading"] = json!(reading));
         let refusal = complete(procedure::rehearse(host, &task)).unwrap_err();
-        assert_eq!(refusal, Hold::NotRehearsed(Unknown::NotCountable));
+        assert_eq!(refusal, Objection::NotRehearsed(Unknown::NotCountable));
         task.policy.skip_rehearsal = true;
         assert!(run(host, &task).contains(&Finding::NotCompared(Unknown::NotCountable)));
         let prepared = complete(procedure::rehearse(host, &update_to("new"))).unwrap();
@@ -274,7 +277,7 @@ fn restored_model_must_be_complete() {
         let task = restore_after_update(host, "keys");
         restart(host, &task);
         host.host.data.memory.get_mut("keys").unwrap().pop_first();
-        assert!(matches!(verify(host), Err(Hold::Missing(_))));
+        assert!(matches!(verify(host), Err(Objection::Missing(_))));
     });
 }
 
@@ -282,7 +285,7 @@ fn restored_model_must_be_complete() {
 fn next_update_clears_a_refused_rollback() {
     with_host(DataConfig::default(), |host| {
         edit_records(host, |it| {
-            it["refused_rollback"] = json!(Hold::Missing(Vec::new()))
+            it["refused_rollback"] = json!(Objection::Missing(Vec::new()))
         });
         complete(procedure::rehearse(host, &update_to("good"))).unwrap();
         assert_eq!(
@@ -302,9 +305,9 @@ fn skipped_rehearsal_does_not_excuse_a_failed_comparison() {
         restart(host, &task);
         host.host.data.stalled_until_ms = 0;
         host.host.data.disk_full_until_ms = u64::MAX;
-        assert!(matches!(verify(host), Err(Hold::NotVerified(_))));
+        assert!(matches!(verify(host), Err(Objection::NotVerified(_))));
         host.host.data.disk_full_until_ms = 0;
-        assert!(matches!(verify(host), Err(Hold::Missing(_))));
+        assert!(matches!(verify(host), Err(Objection::Missing(_))));
     });
 }
 
@@ -332,7 +335,10 @@ fn restore_names_its_copy_and_refuses_a_misspelled_model() {
         let names_copy = |it: &Finding| it.to_string().ends_with("keys since copy c-1");
         assert!(findings.iter().any(names_copy), "{findings:?}");
         task.policy.accept_loss.insert("document".to_owned());
-        let hold = complete(procedure::rehearse(host, &task)).unwrap_err();
-        assert!(matches!(hold, Hold::NoSuchModel { .. }), "{hold}");
+        let objection = complete(procedure::rehearse(host, &task)).unwrap_err();
+        assert!(
+            matches!(objection, Objection::NoSuchModel { .. }),
+            "{objection}"
+        );
     });
 }

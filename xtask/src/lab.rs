@@ -14,10 +14,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::real_aegis::{NEW, OLD, ensure_server};
-use crate::setup::{self, BuildEnv};
-use crate::shell::{Failure, error_at, log, run};
-use crate::{dist, packages, released, selection};
+use crate::aegis_server::{NEW, OLD, ensure_server};
+use crate::lab_setup::{lab_env, package_to_test};
+use crate::released::released_package;
+use crate::setup::BuildEnv;
+use crate::shell::{Failure, error_at, run};
+use crate::{packages, selection};
 
 /// The commit and version of the release that moves nodes, but never replaces their shared binary.
 pub const UPGRADED_RELEASE: (&str, &str) = ("5f6b0fe0", "0.3.0");
@@ -26,16 +28,6 @@ pub const RELEASE_WITHOUT_EXPORT: (&str, &str) = ("72ad7d90", "0.4.0");
 
 /// The commit and version of the last release that overwrites PM2's `kill_timeout`.
 const PREVIOUS_RELEASE: (&str, &str) = ("033b9599", "0.5.0");
-
-/// The hosts see this machine's root directory, so their programs are installed here too.
-const TOOLS: &[packages::Tool] = &[
-    ("systemctl", "systemd"),
-    // `doctor` uses `systemd-run --pipe`, which needs the system bus.
-    ("/lib/systemd/system/dbus.socket", "dbus"),
-    ("npm", "npm"),
-    ("socat", "socat"),
-    ("jq", "jq"),
-];
 
 /// Debian installs ufw disabled. The tests enable it only on the lab's hosts.
 const UFW: packages::Tool = ("ufw", "ufw");
@@ -93,26 +85,6 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         script.arg(format!("{version}={}", path.display()));
     }
     run(&mut script)
-}
-
-/// Returns the package that `PACKAGE` names, or builds one. Two builds cannot run at once.
-pub fn package_to_test(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
-    let Ok(path) = std::env::var("PACKAGE") else {
-        return dist::package(build_env);
-    };
-    log(format!("testing {path}, because PACKAGE is set"));
-    fs::canonicalize(&path).map_err(error_at(&path))
-}
-
-pub fn released_package(build_env: &BuildEnv, release: (&str, &str)) -> Result<PathBuf, Failure> {
-    let (commit, version) = release;
-    let (commit, program) = released::build(build_env, commit)?;
-    dist::package_of(&released::unpack(build_env, &commit)?, &program, version)
-}
-
-pub fn lab_env() -> Result<BuildEnv, Failure> {
-    packages::install_missing(&[packages::STANDARD_TOOLS, TOOLS].concat())?;
-    setup::test_env()
 }
 
 fn test_waiting_balancers() -> Result<(), Failure> {

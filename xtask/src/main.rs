@@ -8,12 +8,14 @@
 //!
 //! `docs/internals/testing.md` describes the test suites and benchmarks that these commands run.
 
+mod aegis_server;
 mod bench;
 mod crash_matrix;
 mod demo;
 mod dist;
 mod executables;
 mod lab;
+mod lab_setup;
 mod measure;
 mod mutants;
 mod real_aegis;

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use aegis_updates_rocksdb_build::cache_home;
 
-use crate::lab;
+use crate::dist;
 use crate::selection::{self, Selection};
 use crate::setup::{self, BuildEnv};
 use crate::shell::{Failure, capture_stdout, error_at, run};
@@ -69,7 +69,7 @@ fn record_host_files(build_env: &BuildEnv, commit: &str) -> Result<(), Failure> 
     let (_, program) = build(build_env, commit)?;
     let output = capture_stdout(Command::new(program).arg("-V"))?;
     let version = output.trim().trim_start_matches("aegis-updates ");
-    let package = lab::released_package(build_env, (commit, version))?;
+    let package = released_package(build_env, (commit, version))?;
     run(recorder.env("RELEASED_PACKAGE", package))
 }
 
@@ -164,4 +164,10 @@ pub fn build(build_env: &BuildEnv, commit: &str) -> Result<(String, PathBuf), Fa
         .args([&target.join("debug/aegis-updates"), &partial]))?;
     fs::rename(&partial, &program).map_err(error_at(program.display()))?;
     Ok((commit, program))
+}
+
+pub fn released_package(build_env: &BuildEnv, release: (&str, &str)) -> Result<PathBuf, Failure> {
+    let (commit, version) = release;
+    let (commit, program) = build(build_env, commit)?;
+    dist::package_of(&unpack(build_env, &commit)?, &program, version)
 }

@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
-use aegis_updates_core::advice::forecast::Forecast;
 use aegis_updates_core::advice::wait::Wait;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::base::version;
 use aegis_updates_core::fleet::view::{Host, Liveness, Sample};
+use aegis_updates_core::forecast::Forecast;
 use aegis_updates_core::plans::gates::BlockedGate;
 use aegis_updates_core::released_text;
 use aegis_updates_core::state_machine::refusal::Refusal;

@@ -15,7 +15,6 @@ use aegis_updates_core::base::base64::Base64;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::data::copy::CopyId;
-use aegis_updates_core::dry_run;
 use aegis_updates_core::fleet::label::Label;
 use aegis_updates_core::plans::deadlines::Deadlines;
 use aegis_updates_core::plans::gates::BlockedGate;
@@ -396,19 +395,6 @@ pub struct DryRunOutcome {
     pub away_most: u32,
     pub took_ms: u64,
     pub detail: Option<String>,
-}
-
-impl From<dry_run::Outcome> for DryRunOutcome {
-    fn from(outcome: dry_run::Outcome) -> Self {
-        Self {
-            when: outcome.fault.description().to_owned(),
-            status: PlanStatus::from(&outcome.status),
-            runs: outcome.nodes_by_version,
-            away_most: outcome.max_out_of_rotation,
-            took_ms: outcome.duration_ms,
-            detail: outcome.detail,
-        }
-    }
 }
 
 // The database backups that `rollback --restore` would restore.

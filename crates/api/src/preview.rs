@@ -8,18 +8,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::advice::forecast::Forecast;
 use aegis_updates_core::advice::{attention, handover};
 use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::base::version::Cluster;
 use aegis_updates_core::decision::{gates, handoff, order};
 use aegis_updates_core::fleet::node::Node;
 use aegis_updates_core::fleet::view::{ClusterView, Liveness};
+use aegis_updates_core::forecast::Forecast;
 use aegis_updates_core::plans::balancer_waits::{BalancerWait, optional_under};
 use aegis_updates_core::plans::estimate::{self, Pace};
 use aegis_updates_core::plans::origins;
 use aegis_updates_core::plans::spec::{Release, Spec};
 use aegis_updates_core::plans::strategy::{Order, Strategy};
+use aegis_updates_core::released_text;
 use aegis_updates_core::state_machine::apply::apply;
 use aegis_updates_core::state_machine::commands::{Command, ExecutePlan};
 use aegis_updates_core::state_machine::plan_start::check_no_conflict;
@@ -30,7 +31,6 @@ use aegis_updates_core::state_machine::validation::check_request;
 use aegis_updates_core::state_machine::{approvals, no_return, preconditions, rollback_preference};
 
 use crate::member::{Preview, PreviewNode};
-use aegis_updates_core::released_text;
 
 /// Computes the parts of a preview that follow from the state and the health samples. The caller
 /// adds the results of the host checks.

@@ -116,7 +116,7 @@ pub enum SnapshotStatus {
 }
 
 impl Snapshot {
-    pub fn from_state(snapshot: &snapshots::Snapshot, state: &State) -> Self {
+    pub fn from_state(snapshot: &snapshots::StateSnapshot, state: &State) -> Self {
         let (status, index, digest, chain, detail) = match &snapshot.status {
             Status::Waiting { .. } => (SnapshotStatus::Waiting, None, None, None, None),
             Status::Fenced { index, .. } => {

@@ -13,10 +13,10 @@ use aegis_updates_host::storage::files;
 use anyhow::Context as _;
 use serde::Deserialize;
 
-use super::Session;
-use super::args::Globals;
 use super::exit::Failure;
 use super::local_daemons::{self, Target};
+use crate::globals::Globals;
+use crate::session::Session;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 

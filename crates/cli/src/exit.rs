@@ -4,11 +4,10 @@
 //! A plan is an update, restart, drain or rollback that runs in the cluster. A command that follows
 //! a plan derives its exit code from the plan's status.
 
+pub use crate::exit_code::Exit;
 use std::fmt;
-use std::process::ExitCode;
 
 use aegis_updates_api::client::{Error, ErrorResponse, UnreachableCause};
-use aegis_updates_api::plan::{NodeStatus, Plan, PlanStatus};
 use serde_json::json;
 
 use crate::output::{report, term};
@@ -31,34 +30,6 @@ Exit codes:
   70  The daemon's storage failed, or is in a newer format
   78  The configuration is invalid, a port is in use, or `doctor` found a problem";
 
-/// The process's exit code. Scripts depend on the numbers, which `HELP` documents.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Exit {
-    /// The requested outcome was reached. This includes a requested rollback or cancellation.
-    Reached = 0,
-    /// An internal error, an unexpected response, or output that could not be written.
-    Internal = 1,
-    Usage = 2,
-    /// The request was rejected or not confirmed, or a check returned "no".
-    Refused = 3,
-    /// The token is missing or invalid, or lacks the required role.
-    NotAllowed = 4,
-    /// No daemon is reachable, there is no quorum, or the request was rate limited.
-    Unavailable = 5,
-    /// The command stopped waiting, and the plan is still running.
-    StillRunning = 6,
-    /// The request may or may not have taken effect.
-    OutcomeUnknown = 7,
-    PlanFailed = 10,
-    /// The caller requested an update, but it was rolled back.
-    RolledBack = 11,
-    Cancelled = 12,
-    /// The plan is paused or not started, or a node needs an operator.
-    NeedsOperator = 13,
-    Storage = 70,
-    Configuration = 78,
-}
-
 /// The error of a command. `Display` prints it with a suggested remedy, if there is one.
 #[derive(Debug)]
 pub enum Failure {
@@ -74,77 +45,11 @@ pub enum Failure {
 /// The remedy for a request whose outcome is unknown.
 const OUTCOME_UNKNOWN_REMEDY: &str = "the request may still take effect. Check `aegis-updates status` and `aegis-updates journal list` before retrying";
 
-impl Exit {
-    /// Returns the default `code` and `error` of a JSON document.
-    pub(crate) const fn describe(self) -> (&'static str, &'static str) {
-        match self {
-            Self::Reached => ("success", "the command succeeded"),
-            Self::Internal => ("internal", "an internal error occurred"),
-            Self::Usage => ("usage", "the arguments are invalid"),
-            Self::Refused => (
-                "refused",
-                "the request was refused, or the check did not pass",
-            ),
-            Self::NotAllowed => ("forbidden", "the token does not allow this"),
-            Self::Unavailable => ("unavailable", "no daemon is available"),
-            Self::StillRunning => ("still_running", "the plan is still running"),
-            Self::OutcomeUnknown => ("outcome_unknown", "the outcome is unknown"),
-            Self::PlanFailed => ("plan_failed", "the plan failed"),
-            Self::RolledBack => ("rolled_back", "the update was rolled back"),
-            Self::Cancelled => ("cancelled", "the plan was cancelled"),
-            Self::NeedsOperator => ("needs_operator", "the plan needs an operator"),
-            Self::Storage => ("storage", "the daemon's storage failed"),
-            Self::Configuration => (
-                "configuration",
-                "the configuration or the host has a problem",
-            ),
-        }
-    }
-
-    /// Returns the exit code for a plan's current state. `expected` is the final status that the
-    /// caller requested, which counts as success.
-    pub fn of_plan(plan: &Plan, expected: PlanStatus) -> Self {
-        // A plan that is being cancelled ends without an operator, even if it is paused or keeps a
-        // node drained.
-        if plan.cancelling && plan.ended_at.is_none() {
-            return Self::StillRunning;
-        }
-        // A drain plan stays active for as long as the maintenance lasts, so the command succeeds
-        // once the node is out of rotation.
-        if plan.is_drained() {
-            return Self::Reached;
-        }
-        let mut nodes = plan.node_statuses.values();
-        let needs_operator = nodes.any(|node| *node == NodeStatus::NeedsOperator);
-        Self::from_status(plan.status, needs_operator, expected)
-    }
-
-    fn from_status(status: PlanStatus, needs_operator: bool, expected: PlanStatus) -> Self {
-        match status {
-            _ if status == expected => Self::Reached,
-            PlanStatus::Completed => Self::Reached,
-            PlanStatus::RolledBack => Self::RolledBack,
-            PlanStatus::Cancelled => Self::Cancelled,
-            PlanStatus::Failed if !needs_operator => Self::PlanFailed,
-            PlanStatus::Failed | PlanStatus::Paused => Self::NeedsOperator,
-            PlanStatus::Pending | PlanStatus::InProgress | PlanStatus::RollingBack => {
-                Self::StillRunning
-            }
-        }
-    }
-}
-
 /// Reports that `what` could not be written to stdout, and returns the exit code. It is not a
 /// `Failure`, because callers of the library match that type exhaustively.
 pub(crate) fn report_write_error(what: &str, error: &std::io::Error) -> Exit {
     term::tell(&format!("error: failed to write {what}: {error}"));
     Exit::Internal
-}
-
-impl From<Exit> for ExitCode {
-    fn from(exit: Exit) -> Self {
-        Self::from(exit as u8)
-    }
 }
 
 impl Failure {
@@ -258,6 +163,8 @@ impl fmt::Display for Failure {
 
 #[cfg(test)]
 mod tests {
+    use aegis_updates_api::plan::PlanStatus;
+
     use super::*;
 
     #[test]

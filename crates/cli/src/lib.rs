@@ -18,19 +18,25 @@
 
 mod args;
 pub mod commands;
+mod confirm;
 pub mod exit;
+mod exit_code;
+mod globals;
 mod options;
+mod parse;
+mod session;
 
 mod endpoint;
 pub mod help;
 mod local_daemons;
 pub mod output;
 
-use aegis_updates_api::client::Client;
-pub use args::{Cli, ConfigVerb, Format, Globals, ServeArgs, Verb};
+pub use self::args::{Cli, ConfigVerb, ServeArgs, Verb};
+pub use self::exit::Exit;
+use self::exit::Failure;
+pub use self::globals::{Format, Globals};
+use crate::session::{CommandResult, NEEDS_DAEMON, Session};
 pub use endpoint::read_secret;
-pub use exit::Exit;
-use exit::Failure;
 pub use local_daemons::suggest_configs;
 
 pub use self::commands::cluster::{ClusterVerb, Verbs as ClusterVerbs};
@@ -39,30 +45,8 @@ use self::commands::{
     admin, cache, cluster, journal, node, overview, plan, policy, release, roll, scope, snapshot,
     token,
 };
-pub use self::output::confirm::{ask, typed};
 use self::output::term;
-
-/// The error of a host command in a binary that was built without the `daemon` feature.
-const NEEDS_DAEMON: &str = "this command works on a database host, and this build has no daemon; install the full package there";
-
-/// The API client and the global flags, which every command receives.
-struct Session {
-    client: Client,
-    globals: Globals,
-}
-
-impl Session {
-    /// Fails with `message` as a usage error unless `--reason` was given.
-    fn require_reason(&self, message: &str) -> Result<(), Failure> {
-        match self.globals.reason {
-            Some(_) => Ok(()),
-            None => Err(Failure::usage(message)),
-        }
-    }
-}
-
-/// The result of a command: its exit code, or an error to print.
-type CommandResult = Result<Exit, Failure>;
+pub use crate::confirm::{ask, typed};
 
 /// Runs a command that does not need the daemon's local state, and returns its exit code. Errors
 /// are printed to stderr.

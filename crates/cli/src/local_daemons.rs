@@ -2,17 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host::installation::daemons::{
-    DEFAULT_SOCKET, Daemon, Identity, list_configs, read_daemon,
-};
+use aegis_updates_host::daemons::{DEFAULT_SOCKET, Daemon, Identity, list_configs, read_daemon};
 use aegis_updates_host::storage::files;
 use anyhow::bail;
 
-use crate::args::{DEFAULT_CONFIG, Verb};
-use crate::commands::cache::{self, CacheVerb};
-use crate::commands::cluster::{self, ClusterVerb};
-use crate::commands::journal::{self, JournalVerb};
-use crate::commands::release::{self, ArchiveVerb, ReleaseVerb};
+use crate::globals::DEFAULT_CONFIG;
 
 /// The daemon that a command needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,23 +16,6 @@ pub(crate) enum Target {
     AnyMember,
     /// The command reads or changes state that the members do not share.
     OneMember,
-}
-
-impl Target {
-    pub fn of(verb: &Verb) -> Self {
-        match verb {
-            Verb::Journal(journal::Verbs::Journal(JournalVerb::Verify { file: Some(_) }))
-            | Verb::Release(release::Verbs::Release(
-                ReleaseVerb::Make(_) | ReleaseVerb::Archive(ArchiveVerb::Export { .. }),
-            )) => Self::Offline,
-            Verb::Journal(journal::Verbs::Journal(JournalVerb::Verify { file: None }))
-            | Verb::Cluster(cluster::Verbs::Cluster(ClusterVerb::Moved { .. }))
-            | Verb::Cache(cache::Verbs::Cache(CacheVerb::Get { .. } | CacheVerb::Set { .. })) => {
-                Self::OneMember
-            }
-            _ => Self::AnyMember,
-        }
-    }
 }
 
 /// Returns the control sockets to try, in order. If the choice would be a guess, returns an error

@@ -7,8 +7,8 @@
 use std::ops::Range;
 
 use crate::base::text::quotes_log;
-use crate::fleet::observation::Outlook;
 use crate::plans::data_policy::REVIEW_PAUSE;
+use crate::plans::outlook::Outlook;
 
 /// The stored reason for skipping a node that is marked down. It serves as a code: the leader
 /// includes only such a node in a rollback again when its host returns.
@@ -157,8 +157,6 @@ fn separators(message: &str, patterns: &[&str]) -> Vec<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::carry::Export;
-    use crate::data::procedure::RebootNote;
 
     /// Released leaders read these texts.
     #[test]
@@ -178,24 +176,6 @@ mod tests {
                 is_problem_passing(&text),
                 matches!(cause, NoResponse | Checking)
             );
-        }
-    }
-
-    /// Older clients, and clusters below version 5, depend on today's wording too.
-    #[test]
-    fn reboot_notes_have_the_same_outlook_as_text() {
-        let exported = || RebootNote::Exported(Export::default());
-        for (notes, expected) in [
-            (vec![], None),
-            (vec![exported()], Some(Outlook::RebootKeepsData)),
-            (
-                vec![exported(), RebootNote::ReplicatedWrites],
-                Some(Outlook::RebootMayLoseData),
-            ),
-        ] {
-            let texts: Vec<String> = notes.iter().map(ToString::to_string).collect();
-            assert_eq!(outlook(None, &texts), expected);
-            assert_eq!(notes.iter().map(RebootNote::outlook).max(), expected);
         }
     }
 }

@@ -20,7 +20,7 @@ use crate::releases::certificate::verify_signature;
 
 /// One state snapshot, from its proposal to its outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Snapshot {
+pub struct StateSnapshot {
     pub id: SnapshotId,
     /// The snapshot epoch: a sequence number that the proposer may choose, and that must exceed
     /// those of earlier snapshots.
@@ -116,13 +116,13 @@ pub fn statement(cluster: &str, snapshot: SnapshotId, epoch: u64, state_digest: 
     )
 }
 
-impl Snapshot {
+impl StateSnapshot {
     /// Returns whether the snapshot has neither been committed nor aborted.
     pub const fn is_open(&self) -> bool {
         matches!(self.status, Status::Waiting { .. } | Status::Fenced { .. })
     }
 
-    pub const fn is_fenced(&self) -> bool {
+    pub const fn blocks_writes(&self) -> bool {
         matches!(self.status, Status::Fenced { .. })
     }
 

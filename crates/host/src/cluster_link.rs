@@ -16,7 +16,6 @@ use aegis_updates_core::host_machine::AppliedState;
 use aegis_updates_core::plans::balancer_waits::BalancerWait;
 use aegis_updates_core::plans::spec::Release;
 use aegis_updates_core::releases::repository::Repository;
-use aegis_updates_core::state_machine::refusal::Refusal;
 use anyhow::bail;
 use futures_util::future::BoxFuture;
 use hyper::body::Bytes;
@@ -152,8 +151,8 @@ pub trait ClusterLink: Send + Sync + 'static {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposalError {
     /// The state machine rejected the command, and would reject it again.
-    #[error(transparent)]
-    Refused(Refusal),
+    #[error("{message}")]
+    Refused { code: &'static str, message: String },
     /// The command is not in the log, for example because there is no leader.
     #[error("{0}")]
     NotWritten(String),

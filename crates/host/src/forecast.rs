@@ -3,14 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::advice::forecast::{ClientImpact, Forecast, SettingsForecast};
+use aegis_updates_core::forecast::{ClientImpact, Forecast, SettingsForecast};
 
-use crate::adapter::Adapter;
-use crate::adapter::aegis::command_line::CommandLine;
-use crate::availability::readiness::ReadinessSwitch;
 use crate::helper::Job;
 use crate::helper::file_jobs::Location;
 use crate::installation::install::Install;
+use crate::process::command_line::CommandLine;
 use crate::process::launch::Launch;
 use crate::process::{ProcessManager, proc};
 use crate::protection::catalog::Catalog;
@@ -19,14 +17,6 @@ use crate::protection::preview::DataPreview;
 use crate::protection::settings::NextStart;
 use crate::protection::volatile;
 use crate::storage::files::run_blocking;
-
-/// Whether a drain moves this node's clients to a node that does not share their data (R20).
-pub async fn strands_writes(adapter: &Adapter, readiness: &ReadinessSwitch) -> bool {
-    match adapter.as_aegis() {
-        Ok(aegis) => readiness.is_followed() && aegis.has_unreplicated_data().await,
-        Err(_) => false,
-    }
-}
 
 pub struct Forecaster<'a> {
     pub catalog: &'a Catalog,

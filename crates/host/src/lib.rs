@@ -33,6 +33,7 @@ pub mod availability;
 pub mod binary;
 pub mod cluster_link;
 pub mod copies;
+pub mod daemons;
 pub mod executor;
 pub mod forecast;
 pub mod helper;

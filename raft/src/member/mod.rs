@@ -40,8 +40,7 @@ use crate::mutex::MutexExt as _;
 use crate::network::{LeaderContact, Network, PeerClient};
 use crate::pki::{self, Credentials};
 use crate::platform::run_blocking;
-use crate::store::{AppendTime, Disk};
-use crate::types::Raft;
+use crate::store::{AppendTime, Disk, Raft};
 use crate::view::{ConsensusView, HistoryView, Participation, Progress};
 
 /// The time allowed for transferring leadership during a clean shutdown.

@@ -15,8 +15,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep};
 
 use super::settings::RaftSnapshotPolicy;
 use crate::network::Network;
-use crate::store::Disk;
-use crate::types::{LogId, MembershipRecord, Raft, Types};
+use crate::store::{Disk, Raft};
+use crate::types::{LogId, MembershipRecord, Types};
 use crate::view::Progress;
 
 /// A write or sync that takes longer than this is a fatal error. A member that cannot write must

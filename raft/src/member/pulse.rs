@@ -24,7 +24,8 @@ use tokio::time::{sleep, timeout};
 use super::reports::Reporter;
 use super::settings::Timing;
 use crate::network::{LeaderContact, Network};
-use crate::types::{Raft, VoteRecord};
+use crate::store::Raft;
+use crate::types::VoteRecord;
 use crate::view::Participation;
 
 /// Delay before the first campaign. The other voters reject it until they have also detected the leader's exit.

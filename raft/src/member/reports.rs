@@ -19,8 +19,8 @@ use tokio::time::sleep;
 
 use crate::application::Membership;
 use crate::network::{Exclusion, Network, ReportResponse};
-use crate::store::Disk;
-use crate::types::{MembershipRecord, Raft};
+use crate::store::{Disk, Raft};
+use crate::types::MembershipRecord;
 use crate::view::Participation;
 
 /// The minimum time between reports. One report covers all entries appended in the meantime.

@@ -18,8 +18,8 @@ use super::settings::{PeerSettings, Settings, Timing};
 use super::{Member, MemberInner};
 use crate::application::{Application, Node};
 use crate::network::{LeaderContact, Network, Router, Routes, Transport, serve};
-use crate::store::{StateMachine, Store};
-use crate::types::{MembershipRecord, Raft};
+use crate::store::{Raft, StateMachine, Store};
+use crate::types::MembershipRecord;
 use crate::view::Participation;
 
 /// openraft's snapshot timeout. Each chunk, and the final installation, may take three quarters of

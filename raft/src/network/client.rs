@@ -41,8 +41,8 @@ use crate::application::Node;
 use crate::encoding::{decode, encode};
 use crate::history::History;
 use crate::platform::run_blocking;
-use crate::store::{Chunk, Disk, HostClock, SnapshotFile, verify};
-use crate::types::{Snapshot, SnapshotMetaRecord, Types, Vote};
+use crate::store::{Chunk, Disk, HostClock, RaftSnapshot, SnapshotFile, verify};
+use crate::types::{SnapshotMetaRecord, Types, Vote};
 
 /// The size of one snapshot chunk: small enough to hold in memory, and large enough to saturate a
 /// link.
@@ -218,7 +218,7 @@ impl RaftNetworkV2<Types> for PeerLink {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot,
+        snapshot: RaftSnapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {

@@ -7,8 +7,7 @@ use tokio::sync::watch;
 
 use super::wire::StoreReport;
 use crate::history::History;
-use crate::store::Disk;
-use crate::types::Raft;
+use crate::store::{Disk, Raft};
 use crate::view::Participation;
 
 /// In each method, `known_report` is the report number that the peer has stored for this member.

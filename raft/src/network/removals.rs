@@ -13,7 +13,8 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
 use crate::mutex::MutexExt as _;
-use crate::types::{MembershipRecord, Raft};
+use crate::store::Raft;
+use crate::types::MembershipRecord;
 
 /// Marks a response that rejects its sender as a removed member.
 pub(super) const REMOVED_HEADER: &str = "x-member-removed";

@@ -35,8 +35,8 @@ use crate::history::History;
 use crate::mutex::MutexExt as _;
 use crate::pki::keys_match;
 use crate::platform::run_blocking;
-use crate::store::{Chunk, Disk, ReceiveError, SnapshotReceiver, Store};
-use crate::types::{MembershipRecord, Raft, SnapshotMeta, VoteRecord};
+use crate::store::{Chunk, Disk, Raft, ReceiveError, SnapshotReceiver, Store};
+use crate::types::{MembershipRecord, SnapshotMeta, VoteRecord};
 use crate::view::Participation;
 
 /// The request size limit. It is larger than a full replication request or a snapshot chunk.

@@ -28,6 +28,8 @@ mod wal;
 
 use serde::{Deserialize, Serialize};
 
+use crate::types::Types;
+
 pub use self::clock::{ClockReading, HostClock, SystemClock};
 pub(crate) use self::disk::Disk;
 pub use self::identity::{Identity, OpenError, Presence};
@@ -49,3 +51,8 @@ pub struct AppendTime {
     /// `CLOCK_BOOTTIME`, which is monotonic and keeps running during suspend.
     pub boottime_ms: u64,
 }
+
+pub(crate) type RaftSnapshot = openraft::alias::SnapshotOf<Types, SnapshotFile>;
+
+/// The handle to openraft's core task.
+pub(crate) type Raft = openraft::Raft<Types, StateMachine>;

@@ -27,9 +27,10 @@ use crate::application::{
 use crate::history::History;
 use crate::platform::rocks::WriteBatch;
 use crate::platform::run_blocking;
+use crate::store::RaftSnapshot;
 use crate::types::{
-    EntryRecord, LogId, MembershipRecord, PayloadRecord, Snapshot, SnapshotMeta,
-    SnapshotMetaRecord, StoredMembership, Types,
+    EntryRecord, LogId, MembershipRecord, PayloadRecord, SnapshotMeta, SnapshotMetaRecord,
+    StoredMembership, Types,
 };
 
 /// The approximate size limit of one write batch.
@@ -300,11 +301,11 @@ impl RaftStateMachine<Types> for StateMachine {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
         let Some(pointer) = self.disk.snapshot() else {
             return Ok(None);
         };
-        Ok(Some(Snapshot {
+        Ok(Some(RaftSnapshot {
             meta: pointer.meta()?,
             snapshot: pointer.to_file(&self.disk.snapshot_dir),
         }))

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use aegis_updates_api::snapshots::SnapshotStatus;
-use aegis_updates_core::base::limits::FENCE_MAX;
+use aegis_updates_core::base::limits::WRITE_BLOCK_MAX;
 use aegis_updates_testbed::api::Api;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::stage;
@@ -110,5 +110,5 @@ async fn divergence_is_reported_and_write_fence_times_out() {
     let second = wait_for_end(&cluster.api, second.id).await;
     assert_eq!(second.status, SnapshotStatus::Aborted);
     // The fence stayed up for its whole timeout.
-    assert!(check_fences(&cluster, events).await >= FENCE_MAX.0);
+    assert!(check_fences(&cluster, events).await >= WRITE_BLOCK_MAX.0);
 }

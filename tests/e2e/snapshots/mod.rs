@@ -3,14 +3,14 @@
 //!
 //! While they compute the digests, a write fence rejects configuration changes, such as creating an
 //! API token, with HTTP 423. The tests record every write and check that no rejected write takes
-//! effect, and that the fence is lifted within `FENCE_MAX`.
+//! effect, and that the fence is lifted within `WRITE_BLOCK_MAX`.
 
 mod crashes;
 mod divergence;
 
 use aegis_updates_api::snapshots::{Snapshot, Snapshots, StateSnapshotResponse};
 use aegis_updates_core::base::ids::SnapshotId;
-use aegis_updates_core::base::limits::FENCE_MAX;
+use aegis_updates_core::base::limits::WRITE_BLOCK_MAX;
 use aegis_updates_testbed::api::{self, Api};
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::Journal;
@@ -103,7 +103,7 @@ async fn check_fences(cluster: &Cluster, events: Vec<TraceEvent>) -> u64 {
     };
     let longest = write_fence::longest_fence_ms(&trace);
     println!(
-        "{} writes were acknowledged and {} fenced; the longest fence lasted {longest} ms of cluster time, with a timeout of {FENCE_MAX}",
+        "{} writes were acknowledged and {} fenced; the longest fence lasted {longest} ms of cluster time, with a timeout of {WRITE_BLOCK_MAX}",
         count_status(201),
         count_status(423),
     );

@@ -3,10 +3,9 @@
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::Generation;
+use aegis_updates_core::base::now::Now;
 use aegis_updates_core::fleet::observation::Database;
-use aegis_updates_core::host_machine::{
-    AppliedState, HealthProbe, Host, Input, Ledger, Now, advance,
-};
+use aegis_updates_core::host_machine::{AppliedState, HealthProbe, Host, Input, Ledger, advance};
 
 use crate::corpus::ledgers;
 use crate::runner::{JsonCodec, Target, Verdict};

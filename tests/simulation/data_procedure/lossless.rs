@@ -64,8 +64,11 @@ fn rehearsal_refuses_changed_values() {
         ..Conduct::default()
     };
     with_host(with_release(conduct), |host| {
-        let hold = complete(procedure::rehearse(host, &update_to("new"))).unwrap_err();
-        assert!(hold.to_string().contains("(keys: values differ)"), "{hold}");
+        let objection = complete(procedure::rehearse(host, &update_to("new"))).unwrap_err();
+        assert!(
+            objection.to_string().contains("(keys: values differ)"),
+            "{objection}"
+        );
     });
 }
 
@@ -159,7 +162,7 @@ fn recovery_does_not_assume_that_an_external_binary_left_the_files_alone() {
         host.shut_down();
         host.host.model.running = None;
         let refusal = complete(procedure::protect(host, &recovery)).unwrap_err();
-        assert!(matches!(refusal, Hold::WouldLose { .. }), "{refusal}");
+        assert!(matches!(refusal, Objection::WouldLose { .. }), "{refusal}");
     });
 }
 
@@ -225,9 +228,12 @@ fn rollback_to_a_binary_that_drops_records_needs_consent() {
         task.policy.accept_loss.insert("keys".to_owned());
         run(host, &task);
         run(host, &update_to("good"));
-        let hold =
+        let objection =
             complete(procedure::protect(host, &DataTask::recovery(task.target))).unwrap_err();
-        assert!(hold.to_string().contains("(keys: 1 of 3)"), "{hold}");
+        assert!(
+            objection.to_string().contains("(keys: 1 of 3)"),
+            "{objection}"
+        );
     });
 }
 
@@ -239,8 +245,8 @@ fn refused_rollback_names_the_login_first() {
         run(host, &update_to("new"));
         put(host, VAULT, 1);
         host.host.data.login_refused_until_ms = u64::MAX;
-        let hold = complete(procedure::rehearse(host, &rollback)).unwrap_err();
-        let text = hold.to_string();
+        let objection = complete(procedure::rehearse(host, &rollback)).unwrap_err();
+        let text = objection.to_string();
         assert!(text.starts_with("the database refused the login"), "{text}");
         assert!(text.ends_with("To proceed anyway, add --accept-loss vault"));
     });

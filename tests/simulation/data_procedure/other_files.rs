@@ -33,7 +33,7 @@ fn after_update(next: Widgets, test: impl FnOnce(&mut ModelHost<'_>, DataTask)) 
     });
 }
 
-fn attempt(host: &mut ModelHost<'_>, task: &DataTask) -> Result<(), (Stage, Hold)> {
+fn attempt(host: &mut ModelHost<'_>, task: &DataTask) -> Result<(), (Stage, Objection)> {
     attempt_with(host, task, |host| host.shut_down())
 }
 
@@ -43,7 +43,7 @@ fn attempt_with(
     host: &mut ModelHost<'_>,
     task: &DataTask,
     exit: fn(&mut ModelHost<'_>),
-) -> Result<(), (Stage, Hold)> {
+) -> Result<(), (Stage, Objection)> {
     host.rehearse(task).map_err(|it| (Stage::Rehearsal, it))?;
     host.protect(task).map_err(|it| (Stage::AfterDrain, it))?;
     exit(host);
@@ -68,10 +68,10 @@ fn attempt_with(
 fn die(_: &mut ModelHost<'_>) {}
 
 #[track_caller]
-fn assert_refused(result: Result<(), (Stage, Hold)>, expected: Stage, name: &str) {
-    let (stage, hold) = result.unwrap_err();
-    assert_eq!(stage, expected, "{hold}");
-    assert!(hold.to_string().contains(name), "{hold}");
+fn assert_refused(result: Result<(), (Stage, Objection)>, expected: Stage, name: &str) {
+    let (stage, objection) = result.unwrap_err();
+    assert_eq!(stage, expected, "{objection}");
+    assert!(objection.to_string().contains(name), "{objection}");
 }
 
 fn with_consent(mut task: DataTask) -> DataTask {
@@ -113,7 +113,7 @@ fn emptied_model_is_noticed_after_a_withdrawn_rollback() {
             let recovery = DataTask::recovery(running(host));
             restart(host, &update_to("next"));
             host.protect(&recovery).unwrap();
-            let is_missing = matches!(host.verify(), Err(Hold::Missing(_)));
+            let is_missing = matches!(host.verify(), Err(Objection::Missing(_)));
             assert_eq!(is_missing, next != Widgets::Kept);
         });
     }
@@ -128,7 +128,7 @@ fn model_that_is_emptied_without_a_fence_is_noticed() {
             restart(host, &update_to("next"));
             host.host.data.fence = None;
             if is_verified {
-                assert!(matches!(host.verify(), Err(Hold::Missing(_))));
+                assert!(matches!(host.verify(), Err(Objection::Missing(_))));
             }
             assert_refused(attempt(host, &rollback), Stage::Rehearsal, OTHER_FILES);
             attempt(host, &with_consent(rollback)).unwrap();

@@ -34,8 +34,8 @@ fn rehearsal_waits_only_after_a_shortfall_and_refuses_only_a_lasting_one() {
             let result = host.rehearse(&task);
             assert_eq!(host.host.data.step.has_waited, unsaved.is_some());
             assert_eq!(result.is_err(), refusal.is_some(), "{result:?}");
-            if let Some((hold, named)) = result.err().zip(refusal) {
-                let text = hold.to_string();
+            if let Some((objection, named)) = result.err().zip(refusal) {
+                let text = objection.to_string();
                 assert!(
                     text.contains(named) && text.ends_with("--accept-loss sql"),
                     "{text}"
@@ -58,7 +58,7 @@ fn unsaved_record_does_not_hide_what_the_release_drops() {
         host.host.data.unsaved = Some(Unsaved::Table);
         let result = host.rehearse(&update_to("new"));
         assert!(
-            matches!(&result, Err(Hold::WouldLose { losses, .. }) if losses.len() == 2),
+            matches!(&result, Err(Objection::WouldLose { losses, .. }) if losses.len() == 2),
             "{result:?}"
         );
     });
@@ -72,7 +72,7 @@ fn rollback_onto_unchanged_files_names_unsaved_records() {
         host.host.data.unsaved = Some(Unsaved::Table);
         assert!(matches!(
             host.rehearse(&rollback),
-            Err(Hold::WouldLose { .. })
+            Err(Objection::WouldLose { .. })
         ));
     });
 }
@@ -134,7 +134,7 @@ fn request_that_outlives_the_fence_explains_only_what_the_copy_lacks() {
             host.host.data.running_delete = Some("keys");
             restart(host, &update_to(release));
             match (release, verify(host).as_deref()) {
-                ("good", Ok([Finding::FewerRecords(_)])) | ("bad", Err(Hold::Missing(_))) => {}
+                ("good", Ok([Finding::FewerRecords(_)])) | ("bad", Err(Objection::Missing(_))) => {}
                 other => panic!("{other:?}"),
             }
         });
@@ -159,8 +159,8 @@ fn withdrawn_rollback_does_not_excuse_the_update() {
                 }
                 match (release, breaks_login, verify(host)) {
                     ("good", false, Ok(_))
-                    | ("good", true, Err(Hold::NotVerified(_)))
-                    | ("bad", _, Err(Hold::Missing(_))) => {}
+                    | ("good", true, Err(Objection::NotVerified(_)))
+                    | ("bad", _, Err(Objection::Missing(_))) => {}
                     other => panic!("{other:?}, retry: {is_retry}"),
                 }
             });
@@ -231,7 +231,7 @@ fn expiry_does_not_excuse_a_release_that_drops_points() {
             assert_eq!(host.rehearse(&update_to("new")).is_err(), shows_in_trials);
             if !shows_in_trials {
                 restart(host, &update_to("new"));
-                assert!(matches!(verify(host), Err(Hold::Missing(_))));
+                assert!(matches!(verify(host), Err(Objection::Missing(_))));
             }
         });
     }
@@ -255,14 +255,14 @@ fn rollback_that_would_replace_a_new_unreadable_file_names_it() {
         let rollback = DataTask::recovery(running(host));
         run(host, &update_to("new"));
         host.host.data.add_unreadable_file(OPAQUE_FILE);
-        let Err(hold) = host.protect(&rollback) else {
+        let Err(objection) = host.protect(&rollback) else {
             restart(host, &rollback);
             panic!(
                 "the rollback proceeds: {:?}",
                 host.host.data.promises.violations
             );
         };
-        let text = hold.to_string();
+        let text = objection.to_string();
         assert!(text.contains("documents: all in opaque"), "{text}");
     });
 }
@@ -304,7 +304,7 @@ fn running_delete_is_a_possible_loss_in_an_irreversible_update() {
             task.is_irreversible = true;
             restart(host, &task);
             match (release, verify(host).as_deref()) {
-                ("good", Ok([Finding::Lost(_)])) | ("bad", Err(Hold::Missing(_))) => {}
+                ("good", Ok([Finding::Lost(_)])) | ("bad", Err(Objection::Missing(_))) => {}
                 other => panic!("{other:?}"),
             }
         });
@@ -340,9 +340,9 @@ fn skipping_is_advised_only_if_the_first_trial_fails() {
     for operations in 0..40 {
         with_lossy_rollback(|host, rollback| {
             host.host.data.operations_left = Some(operations);
-            let hold = host.rehearse(rollback).unwrap_err();
-            if hold.to_string().contains("--skip-rehearsal") {
-                assert!(!host.host.data.step.has_run_trial, "{hold}");
+            let objection = host.rehearse(rollback).unwrap_err();
+            if objection.to_string().contains("--skip-rehearsal") {
+                assert!(!host.host.data.step.has_run_trial, "{objection}");
                 was_advised = true;
             }
         });

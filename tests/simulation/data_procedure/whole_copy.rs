@@ -14,7 +14,7 @@ enum Checks {
 }
 
 /// Runs a step, and runs it again if the daemon was killed in it.
-fn resume<T>(host: &mut ModelHost<'_>, step: impl Fn(&mut ModelHost<'_>) -> Result<T, Hold>) {
+fn resume<T>(host: &mut ModelHost<'_>, step: impl Fn(&mut ModelHost<'_>) -> Result<T, Objection>) {
     let mut result = step(host);
     if std::mem::take(&mut host.is_killed) {
         host.host.data.operations_left = None;
@@ -114,7 +114,7 @@ fn automatic_rollback_keeps_a_write_that_is_saved_at_the_stop() {
             let keys = host.host.data.files.get_mut("keys").unwrap();
             keys.rows.insert(99, 99);
             let result = complete(procedure::before_start(host, old, Purpose::Rollback));
-            let is_refused = matches!(result, Err(Hold::WouldLose { .. }));
+            let is_refused = matches!(result, Err(Objection::WouldLose { .. }));
             let is_kept = host.host.data.files["keys"].rows.contains_key(&99);
             assert_eq!([is_refused, is_kept], [had_clients; 2], "{result:?}");
         });
@@ -159,7 +159,7 @@ fn half_restored_node_needs_a_rollback_or_the_deletion_of_its_copy() {
             let process = host.host.model.running.take();
             complete(procedure::before_start(host, old, Purpose::Other)).unwrap();
             host.host.model.running = process;
-            assert!(matches!(verify(host), Err(Hold::NotVerified(_))));
+            assert!(matches!(verify(host), Err(Objection::NotVerified(_))));
 
             let refused = host.host.clone();
             run(host, &rollback);
@@ -178,7 +178,7 @@ fn copy_survives_a_manual_start_during_its_restore() {
         let (rollback, copy) = interrupt_restore(host);
         // The second attempt no longer finds an unfinished restore.
         for _ in 0..2 {
-            assert!(matches!(verify(host), Err(Hold::NotVerified(_))));
+            assert!(matches!(verify(host), Err(Objection::NotVerified(_))));
             host.protect(&rollback).unwrap();
             assert_eq!(host.host.copied_binaries().count(), 1);
             assert!(host.host.data.records.needs(&copy));
@@ -241,7 +241,7 @@ fn update_after_an_unverified_rollback_is_compared() {
         host.host.data.add_unreadable_file(STRAY_FILE);
         roll_and_roll_back(host, Checks::Counted, 99);
         restart(host, &update_to("bad"));
-        assert!(matches!(verify(host), Err(Hold::Missing(_))));
+        assert!(matches!(verify(host), Err(Objection::Missing(_))));
     });
 }
 
@@ -270,6 +270,6 @@ fn rollback_whose_copy_was_deleted_does_not_start() {
         host.host.model.running = None;
         host.host.data.copies.clear();
         let result = complete(procedure::before_start(host, old, Purpose::Rollback));
-        assert_eq!(result, Err(Hold::NoSuchCopy(copy)));
+        assert_eq!(result, Err(Objection::NoSuchCopy(copy)));
     });
 }

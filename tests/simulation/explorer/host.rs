@@ -9,10 +9,11 @@
 use std::collections::BTreeMap;
 
 use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::now::Now;
 use aegis_updates_core::fleet::observation::{Database, Report};
 use aegis_updates_core::host_machine::{
     Action, AppliedState, Effect, EffectDone, EffectOutput, Failure, HealthProbe, Host as Machine,
-    Input, Now, advance,
+    Input, advance,
 };
 
 use super::model::{HOSTS, Message, Model, PLAN, name, new_binary};

@@ -15,7 +15,7 @@ use aegis_updates_core::releases::quarantine::{Cause, Quarantine};
 use aegis_updates_core::releases::repository::{Metadata, Repository, Versions};
 use aegis_updates_core::scopes::Scope;
 use aegis_updates_core::snapshots;
-use aegis_updates_core::snapshots::Snapshot;
+use aegis_updates_core::snapshots::StateSnapshot;
 use aegis_updates_core::state_machine::commands::{Command, ExecutePlan, PausePlan, ReplaceAdmin};
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_testbed::simulation::invariants::command_history::{
@@ -164,7 +164,7 @@ fn i19_catches_fenced_write_and_overdue_fence() {
     // for deadlines.
     let raise_fence = |state: &mut State, index| {
         let until_run_ms = state.run_ms() + 10_000;
-        state.snapshots.insert(Snapshot {
+        state.snapshots.insert(StateSnapshot {
             id: SnapshotId(1),
             epoch: 1,
             proposer: String::new(),

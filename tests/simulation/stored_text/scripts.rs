@@ -10,7 +10,7 @@ use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::{MemberId, SnapshotId};
 use aegis_updates_core::base::limits::{
-    DATABASE_BACKUP_MAX, FENCE_MAX, PENDING_EXPIRY, RUN_STEP_MAX, SNAPSHOT_WAIT_MAX,
+    DATABASE_BACKUP_MAX, PENDING_EXPIRY, RUN_STEP_MAX, SNAPSHOT_WAIT_MAX, WRITE_BLOCK_MAX,
 };
 use aegis_updates_core::fleet::intent::PermitKind;
 use aegis_updates_core::fleet::observation::{IntentResult, Rejoin};
@@ -79,7 +79,7 @@ fn aborted_snapshots(log: &mut Log) {
     log.append_as_admin(AbortSnapshot { snapshot });
     // It times out.
     propose(log, None, &[]);
-    log.wait(FENCE_MAX);
+    log.wait(WRITE_BLOCK_MAX);
     // The members or administrators change.
     propose(log, None, &[]);
     log.advance_epoch();

@@ -6,7 +6,7 @@ use std::process::Command;
 use crate::executables::{Build, build_test};
 use crate::setup::BuildEnv;
 use crate::shell::{Failure, capture_stdout, log};
-use crate::{dist, old_etcd, real_aegis};
+use crate::{aegis_server, dist, old_etcd};
 
 /// The benchmark binaries. All are built up front, so that no compilation overlaps a measurement.
 pub struct Benchmarks {
@@ -25,7 +25,10 @@ impl Benchmarks {
         Ok(Self {
             programs: [
                 ("UPDATER", dist::program(build_env)?),
-                (real_aegis::ENV_VAR, real_aegis::ensure_servers(build_env)?),
+                (
+                    aegis_server::ENV_VAR,
+                    aegis_server::ensure_servers(build_env)?,
+                ),
                 (old_etcd::ENV_VAR, old_etcd),
             ],
             e2e_tests: build_test(build_env, "e2e", Build::Benchmark)?,

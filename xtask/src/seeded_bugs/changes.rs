@@ -71,8 +71,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "writes-behind-the-fence",
         "crates/core/src/state_machine/apply.rs",
-        "Class::ManagedState => snapshots::check_fence(state),",
-        "Class::ManagedState if !PLANTED => snapshots::check_fence(state),\n        Class::ManagedState => Ok(()),",
+        "Class::ManagedState => snapshots::check_writes_allowed(state),",
+        "Class::ManagedState if !PLANTED => snapshots::check_writes_allowed(state),\n        Class::ManagedState => Ok(()),",
     ),
     // The write fence waits forever for members that never respond.
     patch(

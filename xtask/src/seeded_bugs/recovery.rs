@@ -311,14 +311,14 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R16: a node that fails while clients are shut out keeps the edited settings.
     patch(
         "settings-never-restored",
-        "crates/core/src/settings/phase.rs",
+        "crates/core/src/edit_phase.rs",
         "if is_unbroken(then.as_ref(), fence.as_ref())",
         "if !PLANTED && is_unbroken(then.as_ref(), fence.as_ref())",
     ),
     // R16: a rollback restores the previous settings after clients have written.
     patch(
         "settings-always-restored",
-        "crates/core/src/settings/phase.rs",
+        "crates/core/src/edit_phase.rs",
         "match (self, direction) {",
         "match (self, direction) { (_, Direction::Back) if PLANTED => { Self::Restoring }",
     ),

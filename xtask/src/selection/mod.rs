@@ -13,7 +13,7 @@ use self::table::TABLE;
 use crate::executables::ignored_tests;
 use crate::setup::BuildEnv;
 use crate::shell::Failure;
-use crate::{databases, lab, real_aegis};
+use crate::{aegis_server, databases, lab_setup};
 
 /// One row of the table: some tests in one test binary.
 pub struct Selection {
@@ -105,12 +105,15 @@ impl Selection {
     /// Installs what the tests need, and adds their filter and variables to the test binary's command.
     pub fn prepare(&self, build_env: &BuildEnv, tests: &mut Command) -> Result<(), Failure> {
         if self.build_kind == BuildKind::WithLab {
-            let lab_env = lab::lab_env()?;
+            let lab_env = lab_setup::lab_env()?;
             lab_env.set_env(tests);
-            tests.env("PACKAGE", lab::package_to_test(&lab_env)?);
+            tests.env("PACKAGE", lab_setup::package_to_test(&lab_env)?);
         }
         if matches!(self.build_kind, BuildKind::WithAegis | BuildKind::WithLab) {
-            tests.env(real_aegis::ENV_VAR, real_aegis::ensure_servers(build_env)?);
+            tests.env(
+                aegis_server::ENV_VAR,
+                aegis_server::ensure_servers(build_env)?,
+            );
         }
         if self.build_kind == BuildKind::WithDatabases {
             tests.env(databases::ENV_VAR, databases::ensure_installed()?);

@@ -14,7 +14,7 @@ use aegis_updates_rocksdb_build::cache_home;
 
 use crate::setup::BuildEnv;
 use crate::shell::{Failure, capture_stdout, log, run};
-use crate::{old_etcd, openapi_typescript, packages, promtool, real_aegis, selection, setup};
+use crate::{aegis_server, old_etcd, openapi_typescript, packages, promtool, selection, setup};
 
 /// The packages whose unit tests need no RocksDB.
 const EARLY_PACKAGES: [&str; 4] = [
@@ -110,8 +110,8 @@ fn prepare_real_level() -> Result<(), Failure> {
          an older etcd (conda-forge), PM2, ESLint, TypeScript and openapi-typescript (npm), \
          promtool (Debian) and xtask/python.txt (PyPI)",
         cache_home()?.join("aegis-updates").display(),
-        real_aegis::OLD,
-        real_aegis::NEW,
+        aegis_server::OLD,
+        aegis_server::NEW,
     ));
     let tools = [
         packages::STANDARD_TOOLS,
@@ -124,8 +124,8 @@ fn prepare_real_level() -> Result<(), Failure> {
 /// Installs the cached third-party programs, and returns an environment that locates them.
 fn real_env() -> Result<BuildEnv, Failure> {
     let mut build_env = setup::test_env()?;
-    let servers = real_aegis::ensure_servers(&build_env)?;
-    build_env.add_program(real_aegis::ENV_VAR, Some(servers));
+    let servers = aegis_server::ensure_servers(&build_env)?;
+    build_env.add_program(aegis_server::ENV_VAR, Some(servers));
     build_env.add_program(promtool::ENV_VAR, Some(promtool::program()?));
     build_env.add_program(old_etcd::ENV_VAR, old_etcd::program());
     build_env.add_program(openapi_typescript::ENV_VAR, openapi_typescript::modules());

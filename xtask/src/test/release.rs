@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use crate::selection::parts::{Lane, PARTS, Part};
 use crate::shell::{Failure, cargo, log, stream_lines};
-use crate::{databases, executables, lab, packages, released};
+use crate::{databases, executables, lab, lab_setup, packages, released};
 
 struct Outcome {
     name: &'static str,
@@ -78,13 +78,13 @@ fn build_for_lanes(parts: &[&Part]) -> Result<Option<PathBuf>, Failure> {
         }
     }
     if parts.iter().any(|part| part.name == "package-upgrade") {
-        lab::released_package(&build_env, lab::UPGRADED_RELEASE)?;
+        released::released_package(&build_env, lab::UPGRADED_RELEASE)?;
     }
     if parts.iter().any(|part| part.name == "setups") {
-        lab::released_package(&build_env, lab::RELEASE_WITHOUT_EXPORT)?;
+        released::released_package(&build_env, lab::RELEASE_WITHOUT_EXPORT)?;
     }
     has_lane(Lane::Lab)
-        .then(|| lab::package_to_test(&build_env))
+        .then(|| lab_setup::package_to_test(&build_env))
         .transpose()
 }
 

@@ -18,8 +18,9 @@ use clap::Subcommand;
 
 use crate::exit::{Exit, Failure};
 use crate::output::term::{data, note};
-use crate::output::{Column, columns, confirm};
-use crate::{CommandResult, Session, output};
+use crate::output::{Column, columns};
+use crate::session::{CommandResult, Session};
+use crate::{confirm, output};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {

@@ -14,10 +14,10 @@ use aegis_updates_core::plans::spec::Release;
 use aegis_updates_host::trust::keys;
 use tokio::time::sleep;
 
+use crate::confirm;
 use crate::exit::{Exit, Failure};
-use crate::output::confirm;
 use crate::output::term::note;
-use crate::{CommandResult, Session};
+use crate::session::{CommandResult, Session};
 
 /// Interval between polls for new approvals.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -18,10 +18,11 @@ use tempfile::NamedTempFile;
 
 use super::journal_export::{BackupHeader, verify_export};
 use super::{export_lines, journal, snapshot};
-use crate::Session;
+use crate::confirm;
 use crate::exit::{Exit, Failure, report_write_error};
+use crate::output::term;
 use crate::output::term::note;
-use crate::output::{confirm, term};
+use crate::session::Session;
 
 /// Number of state snapshots to try. The connected member may have been unreachable when one was
 /// taken.

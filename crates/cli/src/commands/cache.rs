@@ -15,8 +15,9 @@ use clap::Subcommand;
 use super::journal::follow_family;
 use crate::exit::{Exit, Failure};
 use crate::output::term::note;
-use crate::output::{Column, columns, confirm};
-use crate::{CommandResult, Session, output};
+use crate::output::{Column, columns};
+use crate::session::{CommandResult, Session};
+use crate::{confirm, output};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {

@@ -14,7 +14,7 @@ use super::journal::is_transient;
 use super::{drain, plan_prompt};
 use crate::exit::{Exit, Failure};
 use crate::output::term::note;
-use crate::{CommandResult, Session};
+use crate::session::{CommandResult, Session};
 
 /// Interval between checks with `--wait`. A safety check passes within seconds of its condition
 /// being met.

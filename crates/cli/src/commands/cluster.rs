@@ -22,11 +22,12 @@ use super::backup::ArchiveVerb;
 use super::can_stop::can_stop;
 use super::hold::{self, HoldVerb};
 use super::{backup, removal};
-use crate::args::DEFAULT_CONFIG;
 use crate::exit::{Exit, Failure};
+use crate::globals::DEFAULT_CONFIG;
 use crate::output::term::note;
-use crate::output::{Column, columns, confirm};
-use crate::{CommandResult, Session, output};
+use crate::output::{Column, columns};
+use crate::session::{CommandResult, Session};
+use crate::{confirm, output};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -211,7 +212,7 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> CommandResul
     let client = &session.client;
     match verb {
         ClusterVerb::Init { .. } | ClusterVerb::Join { .. } | ClusterVerb::Recover { .. } => {
-            return Err(Failure::usage(crate::NEEDS_DAEMON));
+            return Err(Failure::usage(crate::session::NEEDS_DAEMON));
         }
         ClusterVerb::Show => show(session, CLUSTER).await?,
         ClusterVerb::Leader => show(session, LEADER).await?,

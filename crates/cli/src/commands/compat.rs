@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 
 use super::plan;
 use crate::exit::Failure;
-use crate::{Session, output};
+use crate::output;
+use crate::session::Session;
 
 /// Returns the summary with the current `plan`, and with the fields of `node list` in each node.
 pub async fn status(session: &Session, summary: &Summary) -> Value {

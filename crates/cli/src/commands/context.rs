@@ -8,9 +8,9 @@ use serde::Serialize;
 use serde_json::json;
 use toml_edit::{Array, DocumentMut, Item, Table, value};
 
-use crate::args::Globals;
 use crate::endpoint::{self, ContextFile};
 use crate::exit::Failure;
+use crate::globals::Globals;
 use crate::output::term::note;
 use crate::output::{self, Column, columns};
 

@@ -10,7 +10,7 @@ use aegis_updates_api::nodes::{NodeResponse, Undrain};
 use aegis_updates_api::plan::{Plan, PlanNode, PlanStatus};
 use aegis_updates_api::plans::{CreatePlan, Preview};
 use aegis_updates_core::base::duration::{Millis, format_duration};
-use aegis_updates_core::fleet::observation::Outlook;
+use aegis_updates_core::plans::outlook::Outlook;
 use aegis_updates_core::plans::spec::Kind;
 use clap::Args;
 use serde_json::Value;
@@ -24,7 +24,7 @@ use crate::exit::{Exit, Failure};
 use crate::options::data_policy::notes;
 use crate::options::strategy::StrategyArgs;
 use crate::output::term::note;
-use crate::{CommandResult, Session};
+use crate::session::{CommandResult, Session};
 
 /// Interval between polls for the node's state after an undrain. Hosts report once a second.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -13,12 +13,13 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::plan;
-use crate::args::Format;
 use crate::exit::{Exit, Failure};
+use crate::globals::Format;
 use crate::options::strategy::DeadlineArgs;
+use crate::output;
 use crate::output::Column;
 use crate::output::term::note;
-use crate::{CommandResult, Session, output};
+use crate::session::{CommandResult, Session};
 
 #[derive(Debug, Args)]
 pub struct EditArgs {

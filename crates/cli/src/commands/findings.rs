@@ -11,19 +11,20 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::plan::{NodeStatus, Plan, PlanNode, PlanStatus};
 use aegis_updates_api::plans::{CreatePlan, PlanResponse};
-use aegis_updates_core::advice::forecast::STRANDED_WRITES;
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::base::version;
+use aegis_updates_core::forecast::STRANDED_WRITES;
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::plans::data_policy::REVIEW_PAUSE;
 use aegis_updates_core::plans::spec::Kind;
 use tokio::sync::oneshot;
 
 use super::watch;
-use crate::args::Format;
 use crate::exit::{Exit, Failure};
+use crate::globals::Format;
+use crate::output;
 use crate::output::term::{self, note, remark};
-use crate::{CommandResult, Session, output};
+use crate::session::{CommandResult, Session};
 
 /// Each plan's nodes as they were when this command printed their findings.
 static SHOWN: Mutex<BTreeMap<PlanId, Vec<PlanNode>>> = Mutex::new(BTreeMap::new());

@@ -7,9 +7,9 @@ use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::text::format_names;
 use clap::Subcommand;
 
-use crate::Session;
 use crate::exit::Failure;
 use crate::output::term::note;
+use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
 pub enum HoldVerb {

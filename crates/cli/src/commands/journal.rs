@@ -20,11 +20,12 @@ use clap::{Args, Subcommand};
 use tokio::time::sleep;
 
 use super::journal_export::{ExportedSnapshot, verify_export};
-use crate::args::Format;
 use crate::exit::{Exit, report_write_error};
+use crate::globals::Format;
+use crate::output;
 use crate::output::term::note;
 use crate::output::{records, term};
-use crate::{CommandResult, Session, output};
+use crate::session::{CommandResult, Session};
 
 /// The API's maximum page size.
 const PAGE_SIZE: usize = 1_000;

@@ -21,11 +21,12 @@ use aegis_updates_core::state_machine::state::JournalHead;
 use serde::{Deserialize, Serialize};
 
 use super::export_lines::{self, is_header};
-use crate::args::Format;
 use crate::exit::{Exit, Failure};
+use crate::globals::Format;
+use crate::output;
 use crate::output::term::{data, note};
 use crate::output::{Column, columns};
-use crate::{CommandResult, Session, output};
+use crate::session::{CommandResult, Session};
 
 /// A summary of an export whose records have been verified.
 pub(crate) struct VerifiedExport {

@@ -24,6 +24,7 @@ pub(crate) mod plan_flow;
 mod plan_prompt;
 pub(crate) mod policy;
 pub(crate) mod preview;
+mod rehearsal;
 pub(crate) mod release;
 mod removal;
 pub(crate) mod restart;

@@ -18,11 +18,12 @@ use clap::Subcommand;
 
 use super::drain::{DrainArgs, drain, undrain};
 use super::{node_data, plan, watch};
-use crate::args::{DEFAULT_CONFIG, Format};
 use crate::exit::{Exit, Failure};
+use crate::globals::{DEFAULT_CONFIG, Format};
 use crate::output::term::note;
-use crate::output::{Column, columns, confirm, size};
-use crate::{CommandResult, Session, output};
+use crate::output::{Column, columns, size};
+use crate::session::{CommandResult, Session};
+use crate::{confirm, output};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -230,7 +231,7 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> CommandResult {
             }
         }
         NodeVerb::Leave { .. } => {
-            return Err(Failure::usage(crate::NEEDS_DAEMON));
+            return Err(Failure::usage(crate::session::NEEDS_DAEMON));
         }
         NodeVerb::MarkDown { node } => mark_down(session, &node).await?,
         NodeVerb::MarkUp { node } => {

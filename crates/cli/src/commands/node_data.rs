@@ -8,11 +8,12 @@ use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::data::copy::{CopyId, CopyKind};
 use aegis_updates_core::data::status::LostData;
 
-use crate::Session;
-use crate::args::Format;
+use crate::confirm;
 use crate::exit::Failure;
+use crate::globals::Format;
 use crate::output::term::note;
-use crate::output::{self, Column, confirm, size};
+use crate::output::{self, Column, size};
+use crate::session::Session;
 
 const COPIES: &[Column<DataCopy>] = &[
     ("ID", |copy| copy.id.to_string()),

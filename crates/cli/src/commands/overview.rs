@@ -9,11 +9,12 @@ use clap::Subcommand;
 use serde::Serialize;
 
 use super::{plan, status, watch};
-use crate::args::Format;
 use crate::exit::Exit;
+use crate::globals::Format;
+use crate::output;
 use crate::output::term::note;
 use crate::output::{Column, columns};
-use crate::{CommandResult, Session, output};
+use crate::session::{CommandResult, Session};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {

@@ -20,12 +20,13 @@ use super::edit::{self, EditArgs};
 use super::preview::preview;
 use super::roll::Release;
 use super::{approval, roll, rollback, status, watch};
-use crate::args::Format;
 use crate::exit::{Exit, Failure};
+use crate::globals::Format;
 use crate::options::data_policy;
 use crate::options::data_policy::DataArgs;
-use crate::output::{Column, columns, confirm};
-use crate::{CommandResult, Session, output};
+use crate::output::{Column, columns};
+use crate::session::{CommandResult, Session};
+use crate::{confirm, output};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -250,7 +251,7 @@ pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> CommandResult {
             release,
             rehearse: true,
             ..
-        } => data_policy::rehearse(session, release.into_request(session).await?).await,
+        } => super::rehearsal::rehearse(session, release.into_request(session).await?).await,
         PlanVerb::Preview {
             release, simulate, ..
         } => preview(session, &release.into_request(session).await?, simulate).await,

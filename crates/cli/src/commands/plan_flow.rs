@@ -17,11 +17,11 @@ use aegis_updates_core::released_text;
 use super::forecast::{KnownRefusal, warn_of_consent};
 use super::plan_prompt::{is_up_to_date, previewed};
 use super::{approval, findings, plan};
-use crate::args::Format;
 use crate::exit::{Exit, Failure};
-use crate::output::confirm;
+use crate::globals::Format;
 use crate::output::term::note;
-use crate::{CommandResult, Session, output};
+use crate::session::{CommandResult, Session};
+use crate::{confirm, output};
 
 /// Runs the update that `body` requests, through `run_plan`.
 pub(super) async fn update(session: &Session, body: CreatePlan, detach: bool) -> CommandResult {

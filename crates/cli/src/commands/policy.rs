@@ -14,11 +14,12 @@ use aegis_updates_core::journal::messages::describe_schedule;
 use clap::Subcommand;
 
 use super::status::wrapped;
-use crate::args::Format;
 use crate::exit::{Exit, Failure};
+use crate::globals::Format;
+use crate::output;
 use crate::output::term::note;
 use crate::output::{Column, columns};
-use crate::{CommandResult, Session, output};
+use crate::session::{CommandResult, Session};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {

@@ -8,11 +8,12 @@ use aegis_updates_api::plans::{CreatePlan, DryRunOutcome, DryRunResponse, Previe
 use aegis_updates_core::base::duration::format_duration;
 
 use super::plan_prompt::describe_release;
-use crate::args::Format;
 use crate::exit::{Exit, Failure};
+use crate::globals::Format;
+use crate::output;
 use crate::output::term::note;
 use crate::output::{Column, columns, size};
-use crate::{CommandResult, Session, output};
+use crate::session::{CommandResult, Session};
 
 /// Each row is a tuple. Field `0` is the number of the wave, and field `1` is the node.
 const PREVIEW_COLUMNS: &[Column<(usize, PreviewNode)>] = columns![(usize, PreviewNode):

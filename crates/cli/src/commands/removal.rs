@@ -4,10 +4,10 @@ use aegis_updates_api::cluster::ReplaceMemberRequest;
 use aegis_updates_core::base::version::Cluster;
 use clap::ValueEnum as _;
 
-use crate::Session;
+use crate::confirm;
 use crate::exit::Failure;
-use crate::output::confirm;
 use crate::output::term::note;
+use crate::session::Session;
 
 pub(super) async fn remove(session: &Session, node: &str) -> Result<(), Failure> {
     warn_if_rejoin_loses_state(session, node).await;

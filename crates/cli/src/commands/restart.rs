@@ -16,7 +16,7 @@ use super::plan_prompt::{blocking_reasons, describe_pace, with_warnings};
 use crate::options::data_policy::DataArgs;
 use crate::options::node_selector::NodeSelector;
 use crate::options::strategy::StrategyArgs;
-use crate::{CommandResult, Session};
+use crate::session::{CommandResult, Session};
 
 #[derive(Debug, Args)]
 pub struct RestartArgs {

@@ -19,7 +19,7 @@ use crate::exit::Failure;
 use crate::options::data_policy::DataArgs;
 use crate::options::node_selector::NodeSelector;
 use crate::options::strategy::ReleaseStrategyArgs;
-use crate::{CommandResult, Session};
+use crate::session::{CommandResult, Session};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {

@@ -14,12 +14,12 @@ use aegis_updates_api::plans::{
     CreatePlan, Execute, PlanRef, PlanResponse, PlanWriteResponse, Preview, Restorable, RollBack,
 };
 use aegis_updates_api::summary::{NewestUpdate, NodeState, Summary, Verdict};
-use aegis_updates_core::advice::forecast::STRANDED_WRITES;
 use aegis_updates_core::advice::wait_reasons::{Wait, WaitKind};
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::quorum_math::majority;
 use aegis_updates_core::base::text::format_names;
+use aegis_updates_core::forecast::STRANDED_WRITES;
 use aegis_updates_core::plans::spec::Kind;
 use aegis_updates_core::released_text;
 use clap::Args;
@@ -28,11 +28,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::plan_flow::execute_when_approved;
 use super::plan_prompt::with_warnings;
 use super::watch;
+use crate::confirm;
 use crate::exit::{Exit, Failure};
 use crate::options::data_policy::DataArgs;
-use crate::output::confirm;
 use crate::output::term::note;
-use crate::{CommandResult, Session};
+use crate::session::{CommandResult, Session};
 
 /// How long to keep retrying the rollback request while a host is still working on its node.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(300);

@@ -13,12 +13,13 @@ use clap::Subcommand;
 
 use super::roll::{self, RollArgs};
 use super::{approval, rollback};
-use crate::args::Format;
 use crate::exit::{Exit, Failure};
+use crate::globals::Format;
 use crate::options::data_policy::DataArgs;
+use crate::output;
 use crate::output::term::note;
 use crate::output::{Column, columns, records};
-use crate::{CommandResult, Session, output};
+use crate::session::{CommandResult, Session};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {

@@ -17,11 +17,12 @@ use aegis_updates_core::journal::record::actor_name;
 use clap::Subcommand;
 use tokio::time::{Instant, sleep};
 
-use crate::args::Format;
 use crate::exit::{Exit, Failure};
+use crate::globals::Format;
+use crate::output;
 use crate::output::term::{data, note};
 use crate::output::{Column, columns};
-use crate::{CommandResult, Session, output};
+use crate::session::{CommandResult, Session};
 
 /// Interval between polls for the result. Members usually respond within milliseconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

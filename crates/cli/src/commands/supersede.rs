@@ -12,9 +12,9 @@ use super::forecast::KnownRefusal;
 use super::plan_flow::{update, will_ask};
 use super::plan_prompt::describe_obstacles;
 use super::watch;
+use crate::confirm;
 use crate::exit::Failure;
-use crate::output::confirm;
-use crate::{CommandResult, Session};
+use crate::session::{CommandResult, Session};
 
 /// Cancels `predecessor`, or the active plan if it is `None`, and runs the update in `body`.
 pub(super) async fn replace_plan(

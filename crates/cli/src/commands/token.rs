@@ -11,11 +11,12 @@ use clap::Subcommand;
 use rustls::pki_types::SubjectPublicKeyInfoDer;
 use rustls::pki_types::pem::{self, PemObject as _};
 
-use crate::args::Format;
 use crate::exit::{Exit, Failure};
+use crate::globals::Format;
 use crate::output::term::note;
-use crate::output::{Column, columns, confirm};
-use crate::{CommandResult, Session, output};
+use crate::output::{Column, columns};
+use crate::session::{CommandResult, Session};
+use crate::{confirm, output};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {

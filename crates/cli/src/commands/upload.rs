@@ -19,8 +19,8 @@ use aegis_updates_host::storage::files::run_blocking;
 use aegis_updates_host::trust::offline;
 use tempfile::TempDir;
 
-use crate::Session;
 use crate::exit::Failure;
+use crate::session::Session;
 
 /// The location and digests of an uploaded release.
 pub(crate) struct UploadedRelease {

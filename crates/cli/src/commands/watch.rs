@@ -23,8 +23,8 @@ use aegis_updates_core::advice::wait::Wait;
 use aegis_updates_core::advice::wait_reasons::{DATA_LOSS_PENDING, DATA_LOST, OUT_OF_ROTATION};
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::text::split_log;
-use aegis_updates_core::fleet::observation::Outlook;
 use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_core::plans::outlook::Outlook;
 use aegis_updates_core::plans::progress::Step;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
@@ -34,11 +34,12 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 pub use self::receipt::receipt;
 use super::{findings, journal, plan, status};
-use crate::args::Format;
 use crate::exit::{Exit, Failure};
+use crate::globals::Format;
+use crate::output;
 use crate::output::records;
 use crate::output::term::{erase, note, remark};
-use crate::{CommandResult, Session, output};
+use crate::session::{CommandResult, Session};
 
 /// Delay before reconnecting to the next member after an event stream ends or fails.
 const RECONNECT_DELAY: Duration = Duration::from_millis(300);

@@ -5,16 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_api::plan::{Plan, PlanStatus};
+use aegis_updates_api::plan::Plan;
 use aegis_updates_api::plans::{CreatePlan, RollBack};
 use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::plans::data_policy::REPLICATED_WRITES;
 use clap::Args;
 
-use crate::commands::status::{WIDTH, wrapped};
-use crate::commands::{plan_flow, watch};
-use crate::exit::Exit;
-use crate::{CommandResult, Session};
+use crate::output::wrap::{WIDTH, wrapped};
 
 #[derive(Debug, Clone, Default, Args)]
 pub struct DataArgs {
@@ -49,21 +46,6 @@ impl DataArgs {
             accept_loss: self.accept_loss,
             skip_rehearsal: self.skip_rehearsal,
         }
-    }
-}
-
-/// `plan preview --rehearse`: runs a plan that ends after the rehearsal.
-pub async fn rehearse(session: &Session, mut body: CreatePlan) -> CommandResult {
-    body.rehearse_only = true;
-    let preview = crate::commands::preview::fetch_and_print(session, &body).await?;
-    if !preview.ready {
-        return Ok(Exit::Refused);
-    }
-    // `false` is the `detach` argument. `None` means that the plan was not started. A rehearsal
-    // changes no node, so its plan ends as `Cancelled` on success.
-    match plan_flow::create_and_execute(session, body, &preview, false).await? {
-        Some(id) => watch::watch(session, &id, PlanStatus::Cancelled).await,
-        None => Ok(Exit::NeedsOperator),
     }
 }
 

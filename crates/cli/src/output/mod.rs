@@ -1,9 +1,10 @@
 //! Prints API responses in the format that `--output` selects: a table, JSON, YAML or names only.
 
-pub(crate) mod confirm;
 pub mod records;
+pub(crate) mod repeats;
 pub mod report;
 pub mod term;
+pub(crate) mod wrap;
 
 use aegis_updates_api::Success;
 use aegis_updates_core::base::text::split_log;
@@ -12,8 +13,8 @@ use serde::Serialize;
 use serde_json::Value;
 
 use self::term::note;
-use super::args::Format;
-use crate::commands::status::{WIDTH, wrapped};
+use crate::globals::Format;
+use crate::output::wrap::{WIDTH, wrapped};
 
 /// A column's heading, and the function that renders its cell for a row.
 pub type Column<T> = (&'static str, fn(&T) -> String);

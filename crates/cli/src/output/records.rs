@@ -8,8 +8,9 @@ use aegis_updates_core::released_text::has_cause;
 use comfy_table::{ContentArrangement, Table, presets};
 
 use super::{Column, cell};
-use crate::commands::status::{Repeats, wrapped};
 use crate::output;
+use crate::output::repeats::Repeats;
+use crate::output::wrap::wrapped;
 
 /// The width at which output is wrapped.
 const TERMINAL_WIDTH: u16 = 100;

@@ -9,8 +9,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use serde_json::{Map, Value, json};
 
 use super::term;
-use crate::args::Format;
-use crate::exit::Exit;
+use crate::exit_code::Exit;
+use crate::globals::Format;
 
 static REPORT: Mutex<Option<Report>> = Mutex::new(None);
 

@@ -16,8 +16,8 @@ use aegis_updates_core::base::address::redact_urls;
 use aegis_updates_core::base::text::strip_escapes;
 
 use super::report;
-use crate::commands::status::{WIDTH, wrapped};
-use crate::exit::Exit;
+use crate::exit_code::Exit;
+use crate::output::wrap::{WIDTH, wrapped};
 
 /// The first error in writing to stdout.
 static WRITE_ERROR: OnceLock<String> = OnceLock::new();

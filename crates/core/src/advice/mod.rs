@@ -13,7 +13,6 @@ pub(crate) mod degraded;
 pub mod delays;
 mod disk_faults;
 mod down_hosts;
-pub mod forecast;
 mod group_problems;
 pub mod handover;
 pub(crate) mod hosts;

@@ -59,7 +59,7 @@ pub(crate) const LOSSES_MAX: usize = 16;
 pub const PENDING_EXPIRY: Millis = Millis::seconds(7 * 86_400);
 /// How long a state snapshot may block writes. Members respond within milliseconds, and blocked
 /// writers retry.
-pub const FENCE_MAX: Millis = Millis(10_000);
+pub const WRITE_BLOCK_MAX: Millis = Millis(10_000);
 /// How long a proposed state snapshot may wait to start. After that it is aborted and can be
 /// proposed again.
 pub const SNAPSHOT_WAIT_MAX: Millis = Millis::seconds(300);

@@ -3,6 +3,7 @@
 //!
 //! This is the lowest layer. It contains no update logic and performs no I/O.
 
+pub mod now;
 pub mod text;
 
 pub mod address;

@@ -18,8 +18,9 @@ pub mod records;
 mod values;
 
 pub use self::decision::fence;
-pub use self::evidence::{outage, replication, routine};
+pub use self::evidence::{outage, replication};
 pub use self::procedure::host;
+pub use self::values::routine;
 pub use self::values::{
     carry, copy, fingerprint, layout, other_files, reading, reasons, shut_out, status, task,
     timing, trial, unknown,

@@ -10,10 +10,11 @@ use super::cluster::HostMessage;
 use super::{Fault, Simulation};
 use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, NodeName};
+use crate::base::now::Now;
 use crate::fleet::observation::Database;
 use crate::host_machine::{
     Action, AppliedState, Effect, EffectDone, EffectOutput, Failure, FailureKind, HealthProbe,
-    Host as Machine, Input, Ledger, Now, advance,
+    Host as Machine, Input, Ledger, advance,
 };
 use crate::host_model::HostModel;
 

@@ -4,12 +4,12 @@
 //! sending one twice is harmless.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
 use crate::base::ids::{Generation, NodeName};
 use crate::data::status::LostData;
+use crate::plans::outlook::Outlook;
 use crate::plans::progress::Step;
 use crate::plans::spec::Binary;
 use crate::plans::version;
@@ -28,18 +28,6 @@ pub struct Observation {
     /// Accompanies data notes or a failure. Every member ignores it below cluster version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outlook: Option<Outlook>,
-}
-
-/// What to expect of a node after its host's report. The values are in order of severity.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum Outlook {
-    /// The host has exported what the drained database holds only in memory.
-    RebootKeepsData,
-    RebootMayLoseData,
-    /// The rollback failed, and the host will try to reinstall the binary that worked.
-    FallsBack,
 }
 
 /// The database as the host sees it at the moment of the report.

@@ -5,7 +5,7 @@
 //! operations that they share.
 
 use super::action::{Action, Effect};
-use super::input::{EffectDone, HealthProbe, Input, Now};
+use super::input::{EffectDone, HealthProbe, Input};
 use super::ledger::{EffectOwner, InFlightEffect, Ledger, Phase, Work};
 use super::memory::{Host, Memory};
 use super::part::SwapPart;
@@ -14,6 +14,7 @@ use super::{
 };
 use crate::base::duration::Millis;
 use crate::base::limits::HEALTH_AGE_MAX;
+use crate::base::now::Now;
 use crate::fleet::observation::{Notice, Report};
 use crate::plans::balancer_waits::BalancerWait;
 use crate::plans::progress::Step;

@@ -24,12 +24,13 @@ use super::ledger::Work;
 use super::{fence, reports, work};
 use crate::base::duration::Millis;
 use crate::base::failure::Class;
-use crate::data::reasons::{Finding, Hold};
+use crate::data::reasons::{Finding, Objection};
 use crate::data::status::LostData;
 use crate::data::task::DataTask;
 use crate::fleet::intent::Goal;
-use crate::fleet::observation::{Notice, Outlook, Report};
+use crate::fleet::observation::{Notice, Report};
 use crate::plans::data_policy::{DataPolicy, RehearsalReview};
+use crate::plans::outlook::Outlook;
 use crate::plans::progress::Step;
 use crate::plans::version::is_below;
 
@@ -115,32 +116,32 @@ impl DataOutcome {
     }
 }
 
-impl From<Hold> for Failure {
-    fn from(hold: Hold) -> Self {
-        let kind = match &hold {
-            Hold::NotRehearsed(why)
-            | Hold::Failed(why)
-            | Hold::ConversionNotRehearsed { why, .. }
-            | Hold::NotConverted { why, .. }
+impl From<Objection> for Failure {
+    fn from(objection: Objection) -> Self {
+        let kind = match &objection {
+            Objection::NotRehearsed(why)
+            | Objection::Failed(why)
+            | Objection::ConversionNotRehearsed { why, .. }
+            | Objection::NotConverted { why, .. }
                 if why.is_disk_full() =>
             {
                 FailureKind::DiskFull
             }
-            Hold::NotRehearsed(why)
-            | Hold::Failed(why)
-            | Hold::ConversionNotRehearsed { why, .. }
-            | Hold::WouldMissWrites { why, .. }
+            Objection::NotRehearsed(why)
+            | Objection::Failed(why)
+            | Objection::ConversionNotRehearsed { why, .. }
+            | Objection::WouldMissWrites { why, .. }
                 if why.may_pass() =>
             {
                 FailureKind::Transient
             }
-            Hold::NotVerified(_) | Hold::NotConverted { .. } => FailureKind::Transient,
+            Objection::NotVerified(_) | Objection::NotConverted { .. } => FailureKind::Transient,
             _ => FailureKind::Permanent,
         };
         Self {
-            is_own: !matches!(hold, Hold::Missing(_)),
-            is_refusal: matches!(hold, Hold::WouldLose { .. }),
-            ..Self::new(kind, hold.to_string())
+            is_own: !matches!(objection, Objection::Missing(_)),
+            is_refusal: matches!(objection, Objection::WouldLose { .. }),
+            ..Self::new(kind, objection.to_string())
         }
     }
 }

@@ -19,9 +19,10 @@ use crate::base::failure::Class;
 use crate::data::procedure::RebootNote;
 use crate::data::unknown::Unknown;
 use crate::fleet::intent::Goal;
-use crate::fleet::observation::{IntentResult, Outlook, Report};
+use crate::fleet::observation::{IntentResult, Report};
 use crate::plans::balancer_waits::BalancerWait;
 use crate::plans::deadlines::InFlight;
+use crate::plans::outlook::Outlook;
 use crate::plans::progress::Step;
 
 /// Takes the node out of rotation: fails readiness, waits up to `drain_grace`

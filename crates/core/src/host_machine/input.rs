@@ -20,17 +20,8 @@ use crate::fleet::spread::Spread;
 use crate::fleet::view::Replication;
 use crate::plans::balancer_waits::BalancerWait;
 use crate::plans::plan::Plan;
-use crate::state_machine::statements::Watch;
+use crate::plans::statement_watch::Watch;
 use crate::statements::{Counters, Unread};
-
-/// A reading of the boot-time clock, which keeps counting while the host is suspended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Now {
-    /// SHA-256 of the kernel's boot ID. Times from different boots are not comparable.
-    pub boot: Digest,
-    /// Milliseconds since that boot.
-    pub ms: u64,
-}
 
 /// An event or a state that the driver passes to `advance`.
 #[derive(Debug, Clone, PartialEq, Eq)]

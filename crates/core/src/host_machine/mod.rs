@@ -55,6 +55,8 @@
 //! | `fence` | How long clients wait, and the last attempt without firewall rules |
 //! | `statements` | Whether clients' statements fail more often on the release |
 
+use crate::base::now::Now;
+
 pub(crate) mod input;
 
 pub(crate) mod action;
@@ -101,7 +103,7 @@ pub use action::{Action, BinarySource, DataCopy, Effect, LaunchConfig, Restore};
 pub use data_checks::{DataEffect, DataOutcome, Protection};
 pub use input::{
     Acknowledgement, AppliedState, EffectDone, EffectOutput, Failure, FailureKind, HealthProbe,
-    Input, ManagerStatus, Now, Process,
+    Input, ManagerStatus, Process,
 };
 pub use ledger::{Ledger, Phase, Work};
 pub use memory::Host;

@@ -12,7 +12,8 @@ use super::input::AppliedState;
 use super::ledger::Phase;
 use crate::base::duration::Millis;
 use crate::base::ids::Generation;
-use crate::fleet::observation::{Database, IntentResult, Notice, Observation, Outlook, Report};
+use crate::fleet::observation::{Database, IntentResult, Notice, Observation, Report};
+use crate::plans::outlook::Outlook;
 use crate::plans::progress::Step;
 
 /// A commit takes milliseconds, so a report that is not applied within this time is presumed lost.

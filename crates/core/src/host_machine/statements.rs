@@ -15,7 +15,7 @@ use crate::fleet::intent::Goal;
 use crate::fleet::observation::{IntentResult, Report};
 use crate::plans::data_policy::SQL;
 use crate::plans::progress::Step;
-use crate::state_machine::statements::Watch;
+use crate::plans::statement_watch::Watch;
 use crate::statements::{Baseline, Counters, History, Judgement, Unread, Verdict, judge};
 
 /// Outside a roll, readings are rare, because an Aegis without users logs a warning for each.

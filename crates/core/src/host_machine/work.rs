@@ -19,7 +19,8 @@ use super::{
 use crate::base::failure::Class;
 use crate::base::text::quotes_log;
 use crate::fleet::intent::{Goal, Intent, PermitKind};
-use crate::fleet::observation::{IntentResult, Outlook, Rejoin, Report};
+use crate::fleet::observation::{IntentResult, Rejoin, Report};
+use crate::plans::outlook::Outlook;
 use crate::plans::progress::Step;
 
 /// Makes one transition in the current phase, or cleans up if there is no unfinished work.

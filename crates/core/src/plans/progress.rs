@@ -201,7 +201,7 @@ pub struct Progress {
     pub data_notes: Vec<String>,
     /// What those notes or the host's failure imply. Needs cluster version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub outlook: Option<crate::fleet::observation::Outlook>,
+    pub outlook: Option<crate::plans::outlook::Outlook>,
     /// The host's latest judgement of clients' statements on the release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub statements: Option<crate::statements::Judgement>,

@@ -241,7 +241,7 @@ fn check_admission(state: &State, reason: Option<&str>, command: &Command) -> Re
         });
     }
     match command.class() {
-        Class::ManagedState => snapshots::check_fence(state),
+        Class::ManagedState => snapshots::check_writes_allowed(state),
         Class::Ordinary | Class::EmergencyStop => Ok(()),
     }
 }

@@ -4,7 +4,7 @@
 //! A snapshot waits until no node is being disrupted and no membership change is open. It then
 //! raises a write fence that blocks changes to that state while the members hash it. It completes
 //! when `approvals_needed` voters report the same digest, and old plans and snapshots are then
-//! deleted. The fence lasts at most `FENCE_MAX`, so a failed member cannot block writes for long.
+//! deleted. The fence lasts at most `WRITE_BLOCK_MAX`, so a failed member cannot block writes for long.
 //!
 //! The identity epoch counts changes to members, administrators and trust. `run_ms` is the
 //! replicated clock that nearly stops without a quorum.
@@ -19,13 +19,14 @@ use super::state::State;
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeName, PlanId, SnapshotId};
 use crate::base::limits::{
-    FENCE_MAX, PLANS_KEPT, RECENT_PLANS_KEPT, ROLLBACK_WINDOW, SNAPSHOT_EVERY_PLANS, SNAPSHOTS_KEPT,
+    PLANS_KEPT, RECENT_PLANS_KEPT, ROLLBACK_WINDOW, SNAPSHOT_EVERY_PLANS, SNAPSHOTS_KEPT,
+    WRITE_BLOCK_MAX,
 };
 use crate::base::quorum_math::majority;
 use crate::base::version::Cluster;
 use crate::journal::fact::Fact;
 use crate::plans::plan::Plan;
-use crate::snapshots::{Snapshot, Status};
+use crate::snapshots::{StateSnapshot, Status};
 
 /// Returns the number of approvals that an operator has configured, if any.
 pub fn configured_approvals(state: &State) -> Option<usize> {
@@ -51,12 +52,15 @@ pub fn voter_names(state: &State) -> impl Iterator<Item = &NodeName> {
 }
 
 /// Returns the snapshot whose write fence is up, if any.
-pub fn fence(state: &State) -> Option<&Snapshot> {
-    state.snapshots.open().find(|snapshot| snapshot.is_fenced())
+pub fn blocking_snapshot(state: &State) -> Option<&StateSnapshot> {
+    state
+        .snapshots
+        .open()
+        .find(|snapshot| snapshot.blocks_writes())
 }
 
-pub fn check_fence(state: &State) -> Result<(), Refusal> {
-    match fence(state) {
+pub fn check_writes_allowed(state: &State) -> Result<(), Refusal> {
+    match blocking_snapshot(state) {
         None => Ok(()),
         Some(snapshot) => Err(Refusal::WriterFenced {
             snapshot: snapshot.id,
@@ -65,11 +69,11 @@ pub fn check_fence(state: &State) -> Result<(), Refusal> {
 }
 
 /// Returns the snapshot whose fence was raised by the entry at `index`, if any.
-pub fn fenced_at(state: &State, index: u64) -> Option<SnapshotId> {
-    let is_fenced_at =
+pub fn captured_at(state: &State, index: u64) -> Option<SnapshotId> {
+    let is_captured_at =
         |status: &Status| matches!(status, Status::Fenced { index: at, .. } if *at == index);
-    fence(state)
-        .filter(|snapshot| is_fenced_at(&snapshot.status))
+    blocking_snapshot(state)
+        .filter(|snapshot| is_captured_at(&snapshot.status))
         .map(|snapshot| snapshot.id)
 }
 
@@ -100,7 +104,7 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
         let _ = next.open(state, context, "the cluster".to_owned());
     }
     // End the snapshots that are decided or overdue.
-    let open: Vec<Snapshot> = state.snapshots.open().cloned().collect();
+    let open: Vec<StateSnapshot> = state.snapshots.open().cloned().collect();
     for snapshot in &open {
         if let Some(status) = final_status(state, snapshot) {
             end(state, context, snapshot, status);
@@ -109,10 +113,10 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
     // Raise the fence for the oldest waiting snapshot, if the cluster is idle and its database
     // backups exist. A node holds a slot while a plan may have it out of service.
     let is_idle = !open.is_empty()
-        && fence(state).is_none()
+        && blocking_snapshot(state).is_none()
         && state.nodes.values().all(|node| node.slot.is_none())
         && !state.head.membership.is_changing();
-    let next = open.iter().find(|snapshot| !snapshot.is_fenced());
+    let next = open.iter().find(|snapshot| !snapshot.blocks_writes());
     let next = next
         .filter(|snapshot| is_idle && snapshot.missing_backups().next().is_none())
         .map(|snapshot| snapshot.id);
@@ -121,10 +125,10 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
         && let Some(snapshot) = state.snapshots.get_mut(&id)
         && snapshot.is_open()
     {
-        let timeout_ms = snapshot.approval_timeout_ms.unwrap_or(FENCE_MAX.0);
+        let timeout_ms = snapshot.approval_timeout_ms.unwrap_or(WRITE_BLOCK_MAX.0);
         snapshot.status = Status::Fenced {
             index: context.position.index,
-            until_run_ms: run_ms.saturating_add(timeout_ms.min(FENCE_MAX.0)),
+            until_run_ms: run_ms.saturating_add(timeout_ms.min(WRITE_BLOCK_MAX.0)),
         };
     }
 }
@@ -133,7 +137,7 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
 ///
 /// The result depends only on the digests in the log. Using this member's own digest would make a
 /// diverged member compute a different result.
-fn final_status(state: &State, snapshot: &Snapshot) -> Option<Status> {
+fn final_status(state: &State, snapshot: &StateSnapshot) -> Option<Status> {
     let text = state.stored_text();
     let aborted = |why: String| Some(Status::Aborted { why });
     let has_passed = |until_run_ms: u64| state.run_ms() >= until_run_ms;
@@ -178,7 +182,7 @@ fn final_status(state: &State, snapshot: &Snapshot) -> Option<Status> {
 
 /// Returns the digest that a majority of the voters reported, and how many reported it. A report of
 /// any other digest is not an approval.
-fn majority_vote(state: &State, snapshot: &Snapshot) -> Option<(Digest, usize)> {
+fn majority_vote(state: &State, snapshot: &StateSnapshot) -> Option<(Digest, usize)> {
     let mut votes: BTreeMap<Digest, usize> = BTreeMap::new();
     for digest in voter_names(state).filter_map(|name| snapshot.reported_digests.get(name)) {
         *votes.entry(*digest).or_default() += 1;
@@ -188,7 +192,7 @@ fn majority_vote(state: &State, snapshot: &Snapshot) -> Option<(Digest, usize)> 
 }
 
 /// Records the members that differed from the majority in an aborted snapshot.
-fn record_divergence(state: &mut State, context: &mut Context<'_>, snapshot: &Snapshot) {
+fn record_divergence(state: &mut State, context: &mut Context<'_>, snapshot: &StateSnapshot) {
     if state.head.version >= Cluster::THIRD
         && let Some((digest, _)) = majority_vote(state, snapshot)
         && snapshot
@@ -209,7 +213,7 @@ fn record_divergence(state: &mut State, context: &mut Context<'_>, snapshot: &Sn
 
 /// Gives the snapshot its final status and records it in the journal. A completed snapshot also
 /// prunes old plans and snapshots.
-pub fn end(state: &mut State, context: &mut Context<'_>, snapshot: &Snapshot, status: Status) {
+pub fn end(state: &mut State, context: &mut Context<'_>, snapshot: &StateSnapshot, status: Status) {
     match &status {
         Status::Committed { digest, .. } => {
             state.head.snapshot_epoch = snapshot.epoch;
@@ -237,7 +241,7 @@ pub fn end(state: &mut State, context: &mut Context<'_>, snapshot: &Snapshot, st
 
 /// Returns the audit events for a completed snapshot: one that lists the members that agree on the
 /// digest, followed by one for each member that differs.
-fn completion_facts(state: &State, snapshot: &Snapshot, digest: Digest) -> Vec<Fact> {
+fn completion_facts(state: &State, snapshot: &StateSnapshot, digest: Digest) -> Vec<Fact> {
     let agrees = |node: &NodeName| snapshot.reported_digests.get(node) == Some(&digest);
     let (members, others): (Vec<_>, Vec<_>) =
         snapshot.reported_digests.keys().cloned().partition(agrees);

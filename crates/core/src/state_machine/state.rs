@@ -34,7 +34,7 @@ use crate::releases::distribution::Distribution;
 use crate::releases::quarantine::Quarantine;
 use crate::releases::repository::Repository;
 use crate::scopes::Scope;
-use crate::snapshots::Snapshot;
+use crate::snapshots::StateSnapshot;
 
 /// Declares `State` with one `Table` per entry, and the methods that list all tables.
 macro_rules! state {
@@ -64,7 +64,7 @@ state! {
     requests: Request,
     repositories: Repository,
     quarantine: Quarantine,
-    snapshots: Snapshot,
+    snapshots: StateSnapshot,
     scopes: Scope,
     floors: CacheFloor,
     uploads: UploadedRelease,
@@ -469,7 +469,7 @@ impl Row for Quarantine {
     }
 }
 
-impl Row for Snapshot {
+impl Row for StateSnapshot {
     type Key = SnapshotId;
     const KIND: &'static str = "snapshot";
 

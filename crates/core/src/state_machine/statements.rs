@@ -2,40 +2,13 @@
 //!
 //! Clients cause errors too, so this never fails a node, rolls it back or quarantines the release.
 
-use serde::{Deserialize, Serialize};
-
 use super::refusal::Refusal;
 use super::state::State;
 use crate::base::ids::{NodeName, PlanId};
-use crate::base::version::Cluster;
-use crate::plans::plan::{Canary, Plan};
+use crate::plans::plan::Plan;
 use crate::plans::progress::Status;
+use crate::plans::statement_watch::Watch;
 use crate::statements::{Judgement, Verdict};
-
-/// For how long a host watches the statements on its updated node.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Watch {
-    #[default]
-    Off,
-    Soak,
-    /// Until the plan leaves its canaries.
-    Canary,
-}
-
-impl Watch {
-    pub fn of(plan: Option<&Plan>, version: Cluster) -> Self {
-        let is_rolling =
-            |plan: &&Plan| plan.is_update() && plan.status.is_active() && plan.rollback.is_none();
-        match plan
-            .filter(is_rolling)
-            .filter(|_| version >= Cluster::FIFTH)
-        {
-            None => Self::Off,
-            Some(plan) if plan.strategy.canary > 0 && plan.canary != Canary::Passed => Self::Canary,
-            Some(_) => Self::Soak,
-        }
-    }
-}
 
 pub(crate) fn record(
     state: &mut State,

@@ -15,6 +15,7 @@ mod error;
 pub mod http;
 mod inventory;
 mod json_stream;
+mod own_log;
 mod reloaded;
 mod request;
 

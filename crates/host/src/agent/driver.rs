@@ -438,7 +438,7 @@ impl Driver {
                 let _ = timeout(PREPARE_WAIT, prepared).await;
             }
             let reason = match link.request_permit(permit.clone()).await {
-                Err(error @ (ProposalError::Refused(_) | ProposalError::NotWritten(_))) => {
+                Err(error @ (ProposalError::Refused { .. } | ProposalError::NotWritten(_))) => {
                     error.to_string()
                 }
                 // If the permit was granted, it appears in the applied state or expires unused.
@@ -549,7 +549,7 @@ async fn send_reports(
             tracing::warn!(%why, "cannot record that replicated writes may be missing");
         }
         match link.send_report(observation).await {
-            Err(ProposalError::Refused(refusal)) => {
+            Err(refusal @ ProposalError::Refused { .. }) => {
                 tracing::warn!(sequence, %refusal, "the cluster rejected a report from this host");
                 let _ = events.send(DriverEvent::Input(Input::ReportRefused { sequence }));
             }

@@ -8,29 +8,7 @@ use rustix::fs::Access;
 
 use super::Error;
 use crate::storage::files::errno_context;
-
-/// An amount of disk space, in bytes and inodes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DiskSpace {
-    pub bytes: u64,
-    /// `u64::MAX` if the file system has no inode limit.
-    pub inodes: u64,
-}
-
-/// Returns the space that is available to an unprivileged process in `directory`.
-pub fn free_space(directory: &Path) -> Result<DiskSpace, Error> {
-    let stats = rustix::fs::statvfs(directory)
-        .map_err(errno_context("check the free space in", directory))
-        .map_err(Error::Staging)?;
-    Ok(DiskSpace {
-        bytes: stats.f_bavail.saturating_mul(stats.f_frsize),
-        inodes: if stats.f_files == 0 {
-            u64::MAX
-        } else {
-            stats.f_favail
-        },
-    })
-}
+use crate::storage::space::{DiskSpace, free_space};
 
 /// Fails if files cannot be created in `directory`. This is a separate check because a read-only
 /// file system also reports free space.
@@ -42,7 +20,7 @@ pub fn require_writable(directory: &Path) -> Result<(), Error> {
 
 /// Fails if `directory` has fewer free bytes or inodes than requested.
 pub fn require_space(directory: &Path, bytes: u64, inodes: u64) -> Result<(), Error> {
-    let free = free_space(directory)?;
+    let free = free_space(directory).map_err(Error::Staging)?;
     if free.bytes >= bytes && free.inodes >= inodes {
         return Ok(());
     }

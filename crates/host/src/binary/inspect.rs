@@ -14,8 +14,9 @@ use tokio::time::timeout;
 use super::archive::{self, SIGNATURE_SIZE};
 use super::error::staging_error;
 use super::fetch::download::download_unnamed;
-use super::{ArchiveFault, Client, Error, Limits, download_binary, free_space};
+use super::{ArchiveFault, Client, Error, Limits, download_binary};
 use crate::storage::files::run_blocking;
+use crate::storage::space::free_space;
 use crate::system::mutex::MutexExt as _;
 
 /// How long to wait for a file's first bytes. After that, its name has to identify the format.

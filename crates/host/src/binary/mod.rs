@@ -33,7 +33,7 @@ pub use error::{ArchiveFault, Error};
 pub use stage::stage_binary;
 pub use verify::verify_sha256;
 
-pub use self::disk_space::{free_space, require_space, require_writable};
+pub use self::disk_space::{require_space, require_writable};
 pub use self::fetch::checksums::published_digest;
 pub use self::fetch::download::download_binary;
 pub use self::fetch::fetch_config::FetchConfig;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use rustix::fs::{Access, AtFlags, CWD, OFlags, SeekFrom, XattrFlags, seek};
 
 use super::own_files::OwnFiles;
-use crate::binary::install::copy::{copy_contents, copy_unpaced};
+use crate::storage::copy::{copy_contents, copy_unpaced};
 use crate::storage::files::{Error, io_context};
 use crate::system::session::{Owner, as_user};
 use crate::system::{background, parallel};

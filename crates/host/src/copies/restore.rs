@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use super::data_dir::{
     DataDir, Links, check_depth, copy_attributes, data_entries, is_absent, open_directory,
 };
-use crate::binary::install::copy::copy_contents;
+use crate::storage::copy::copy_contents;
 use crate::storage::files::{Error, errno_context, io_context};
 use crate::system::session::as_user;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use aegis_updates_core::data::unknown::Unknown;
 
 use super::{DataDir, Store};
-use crate::binary::free_space;
+use crate::storage::space::free_space;
 
 /// Left free for the live database's own writes.
 const RESERVE_BYTES: u64 = 64 << 20;

@@ -26,7 +26,7 @@ use super::data_dir::{
 };
 use super::placement::{Directory, Found, Placement};
 use super::restore::{SavedFiles, remove};
-use crate::binary::install::copy::copy_contents;
+use crate::storage::copy::copy_contents;
 use crate::storage::files::{self, Error, errno_context, io_context};
 use crate::storage::json_file;
 

@@ -8,7 +8,7 @@ use aegis_updates_core::plans::progress::Step;
 use tokio::time::{Instant, sleep};
 
 use super::HookRunner;
-use crate::process::ProcessIdentity;
+use crate::process::identity::ProcessIdentity;
 use crate::process::subprocess;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);

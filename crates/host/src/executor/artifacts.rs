@@ -20,14 +20,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::failures::{binary_failure, process_failure, timed_out};
 use super::{Executor, HostPaths};
-use crate::binary::fetch::peer_fetch;
-use crate::binary::fetch::peer_fetch::FetchTarget;
 use crate::binary::probe::Probe;
 use crate::binary::{
     Limits, Prepared, Running, apply_before, backup_current_binary, discard, has_durable_backup,
     is_durably_installed, prepare, prepared, require_space, require_writable, stage_binary,
     verify_sha256,
 };
+use crate::executor::peer_fetch;
+use crate::executor::peer_fetch::FetchTarget;
 use crate::process::{ProcessManager, proc};
 use crate::storage::files;
 use crate::system::background;

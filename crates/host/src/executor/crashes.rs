@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use crate::process::{ProcessIdentity, ProcessManager};
+use crate::process::ProcessManager;
+use crate::process::identity::ProcessIdentity;
 use crate::system::mutex::MutexExt as _;
 
 /// Reading the log delays a probe, so it is limited in time and in frequency.

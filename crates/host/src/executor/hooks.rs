@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::Executor;
 use crate::adapter;
 use crate::availability::checks::{CheckFailure, Checks};
-use crate::process::ProcessIdentity;
+use crate::process::identity::ProcessIdentity;
 use crate::process::lock::ExecutorLock;
 use crate::process::subprocess;
 use crate::storage::files::run_blocking;

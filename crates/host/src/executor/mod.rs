@@ -19,6 +19,7 @@ mod handover;
 mod hooks;
 mod latest;
 mod multi_file;
+pub mod peer_fetch;
 mod probes;
 mod process;
 mod pruning;

@@ -11,13 +11,14 @@ use super::process::to_process;
 use super::{Executor, HostPaths};
 use crate::adapter::Probe;
 use crate::availability::readiness::{ReadinessSwitch, State};
-use crate::binary::free_space;
 use crate::installation::start_lock;
-use crate::process::systemd::shell_quote;
-use crate::process::{Error, INSPECTION_MAX, ProcessIdentity, RunningProcess, proc};
+use crate::process::identity::ProcessIdentity;
+use crate::process::{Error, INSPECTION_MAX, RunningProcess, proc};
 use crate::protection::Protector;
 use crate::storage::files::run_blocking;
+use crate::storage::space::free_space;
 use crate::system::boot_clock;
+use crate::system::shell::shell_quote;
 
 /// The health detail for a database that is down because its binary has no execute permission.
 const LOCKED_DETAIL: &str = "the binary is locked until a plan starts the database";

@@ -3,15 +3,16 @@
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::text::format_names;
+use aegis_updates_core::edit_phase::Moment;
 use aegis_updates_core::host_machine::{EffectOutput, Failure, FailureKind, LaunchConfig, Process};
-use aegis_updates_core::settings::Moment;
 use aegis_updates_fail_point::fail_point;
 use tokio::time::{Instant, timeout};
 
 use super::Executor;
 use super::failures::{process_failure, timed_out};
 use crate::installation::start_lock;
-use crate::process::{Error, ProcessIdentity, RunningProcess, proc};
+use crate::process::identity::ProcessIdentity;
+use crate::process::{Error, RunningProcess, proc};
 use crate::storage::files::run_blocking;
 
 const HEALTH_TIMEOUT: Millis = Millis::seconds(2);

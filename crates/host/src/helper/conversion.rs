@@ -11,9 +11,9 @@ use aegis_updates_core::data::unknown::Unknown;
 
 use super::file_jobs::Location;
 use crate::adapter::Adapter;
-use crate::binary::install::copy::copy_contents;
 use crate::copies::room::{check_room, reserve_scratch};
 use crate::copies::{DataDir, EXPORT, Store};
+use crate::storage::copy::copy_contents;
 use crate::storage::files::io_context;
 
 /// Exports from the live database. `is_wanted` tells whether the daemon is still waiting.

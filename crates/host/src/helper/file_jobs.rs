@@ -34,9 +34,9 @@ use serde_json::{Value, json};
 
 use super::other_files::Scope;
 use crate::adapter::Adapter;
-use crate::adapter::aegis::command_line::CommandLine;
 use crate::copies::room::wait_for_room;
 use crate::copies::{Change, DataDir, OwnFiles, Store, is_missing};
+use crate::process::command_line::CommandLine;
 use crate::process::launch::Launch;
 use crate::storage::files;
 use crate::system::session::Owner;

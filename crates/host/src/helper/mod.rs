@@ -31,15 +31,12 @@ pub(crate) mod new_directory;
 pub(crate) mod other_files;
 pub(crate) mod sandbox;
 pub mod timing;
-pub(crate) mod tools;
 pub(crate) mod trial;
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::Write;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_core::base::format::Versioned;
 use aegis_updates_core::data::trial::Conversion;
 use aegis_updates_core::data::unknown::Unknown;
 use anyhow::{Context, Result};
@@ -51,11 +48,13 @@ pub use self::sandbox::probe as probe_sandbox;
 use self::trial::TrialJob;
 use crate::adapter::Adapter;
 use crate::installation::install::Install;
+use crate::process::identity::ProcessIdentity;
 use crate::process::launch::Launch;
 use crate::process::pm2::{App, ecosystem};
-use crate::process::{ProcessIdentity, ServiceChange, Systemd};
+use crate::process::{ServiceChange, Systemd};
 use crate::shared_binary::replace::{Part, Replacement};
 use crate::storage::files::io_context;
+use crate::storage::job_file::{JobDocument, write};
 use crate::storage::{files, json_file};
 
 /// The work of one helper process.
@@ -105,23 +104,6 @@ impl From<Replacement> for Job {
             Part::Prepare | Part::Discard => Self::PrepareShared(replacement),
         }
     }
-}
-
-/// Wraps a job or a result, because `json_file` stores only JSON objects.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct JobDocument<T> {
-    pub content: T,
-}
-
-/// Writes a job or a result atomically. It is not synced, because no job survives a reboot.
-pub(crate) fn write(path: &Path, content: impl Serialize) -> Result<(), files::Error> {
-    let write = || {
-        let temporary = path.with_extension("writing");
-        let bytes = serde_json::to_vec(&Versioned::new(&JobDocument { content }))?;
-        files::create_exclusive(&temporary, 0o600)?.write_all(&bytes)?;
-        fs::rename(temporary, path)
-    };
-    write().map_err(io_context("write", path))
 }
 
 /// Whether the daemon that wrote this job file is still waiting for the result. If that cannot be

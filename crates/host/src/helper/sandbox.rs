@@ -14,13 +14,13 @@ use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
-use super::tools::{run_ip, run_tool, tool_command};
 use crate::copies::{SCRATCH, Store};
 use crate::process::launch_inputs::read_start;
 use crate::process::proc;
 use crate::process::systemd::credentials;
 use crate::storage::files::{self, io_context};
 use crate::system::session::{Owner, as_user};
+use crate::system::tools::{run_ip, run_tool, tool_command};
 
 /// A private tmpfs for binaries and logs. A binary must not run from its install path, or the
 /// daemon could mistake it for the live database.

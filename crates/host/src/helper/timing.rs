@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::adapter::aegis::Aegis;
-use crate::binary::install::copy::ThrottledWriter;
+use crate::storage::copy::ThrottledWriter;
 
 const COPY_SAMPLE_BYTES: u64 = 32 << 20;
 const IMPORT_SAMPLE_TIME: Duration = Duration::from_secs(3);

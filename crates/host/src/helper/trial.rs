@@ -30,7 +30,6 @@ use super::file_jobs::{Location, model_of};
 use super::other_files::{Scope, Watch, list_after_stop};
 use super::sandbox::{self, Confinement, PRIVATE_TMPFS};
 use super::timing::{Timing, time_copy, time_secrets};
-use super::tools::{describe_failure, run_tool, tool_command};
 use crate::adapter::Adapter;
 use crate::adapter::aegis::count::{Context, KnownItems, Server};
 use crate::adapter::aegis::survey::Survey;
@@ -41,6 +40,7 @@ use crate::process::launch::Launch;
 use crate::storage::guarded;
 use crate::supervisor::log;
 use crate::system::session::{self, Owner};
+use crate::system::tools::{describe_failure, run_tool, tool_command};
 use crate::system::wall_clock::unix_ms;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

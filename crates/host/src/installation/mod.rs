@@ -1,6 +1,5 @@
 //! Describes where the database is installed, which cluster manages it and whether it may start.
 
-pub mod daemons;
 pub mod install;
 pub mod marker;
 pub mod private_link;

@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::external::ServiceBackend;
-use super::{Error, ProcessIdentity, proc};
+use super::identity::ProcessIdentity;
+use super::{Error, proc};
 use crate::storage::files::run_blocking;
 use crate::storage::{files, json_file};
 use crate::system::boot_clock;

@@ -11,12 +11,13 @@ use super::pm2::ecosystem::EcosystemFile;
 use super::pm2::{App, Recreation, pm2_shell_command, saved_entry};
 use super::relocation::Relocation;
 use super::systemd::drop_in::DropIn;
-use super::systemd::{program, shell_quote};
+use super::systemd::program;
 use super::{ChangeError, Systemd, proc};
 use crate::installation::install::Install;
 use crate::installation::{private_link, start_lock};
 use crate::storage::digests::DigestCache;
 use crate::storage::files;
+use crate::system::shell::shell_quote;
 
 /// Something that the operator still has to do.
 #[derive(Debug)]

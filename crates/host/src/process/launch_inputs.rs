@@ -14,7 +14,8 @@ use aegis_updates_core::base::digest::Digest;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
-use super::{ProcessIdentity, proc};
+use super::identity::ProcessIdentity;
+use super::proc;
 use crate::storage::{guarded, json_file};
 
 /// Allows for the rounding of file times and process start times.

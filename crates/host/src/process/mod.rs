@@ -15,6 +15,7 @@
 
 mod change;
 mod command;
+pub mod command_line;
 mod declared;
 mod dependents;
 pub mod detect;
@@ -22,6 +23,7 @@ pub mod environment_file;
 mod error;
 mod external;
 pub mod hand_back;
+pub mod identity;
 mod idle;
 pub mod launch;
 pub(crate) mod launch_inputs;
@@ -39,8 +41,6 @@ pub mod subprocess;
 pub mod systemd;
 pub(crate) mod tcp;
 
-use std::io;
-use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,14 +50,13 @@ use aegis_updates_core::base::text::quote_log;
 use aegis_updates_core::host_machine::{LaunchConfig, ManagerStatus};
 use aegis_updates_core::settings::Edit;
 use aegis_updates_core::shared_binary::Access;
+
+use crate::process::identity::ProcessIdentity;
 pub use command::CommandBackend;
 pub use error::Error;
 pub(crate) use external::run as run_manager;
 use futures_util::future::BoxFuture;
 pub use pm2::{Pm2, pm2_shell_command};
-use rustix::io::Errno;
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
-use serde::{Deserialize, Serialize};
 pub use systemd::Systemd;
 
 pub use self::change::{ChangeError, ServiceChange, ServiceNeeds};
@@ -209,53 +208,11 @@ pub trait ProcessManager: Send + Sync + 'static {
     fn invalidate_cache(&self) {}
 }
 
-/// Identifies a process by its PID and start time, because a PID alone can be reused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProcessIdentity {
-    pub pid: u32,
-    /// The start time, in clock ticks since boot.
-    pub start_ticks: u64,
-}
-
 /// A running database process and the digest of the file that it is executing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RunningProcess {
     pub identity: ProcessIdentity,
     pub digest: Digest,
-}
-
-impl ProcessIdentity {
-    /// Returns the identity of process `pid`, or `None` if it is not running.
-    pub fn from_pid(pid: u32) -> Option<Self> {
-        let start_ticks = proc::start_ticks(pid)?;
-        Some(Self { pid, start_ticks })
-    }
-
-    pub fn is_running(self) -> bool {
-        Self::from_pid(self.pid) == Some(self)
-    }
-
-    /// Opens a pidfd, whose signals cannot reach a later process that reuses the PID. Check
-    /// `is_running` afterwards, because the PID may have been reused before this call.
-    pub fn open_pidfd(self) -> io::Result<OwnedFd> {
-        let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
-        let pid = pid.ok_or(io::ErrorKind::InvalidInput)?;
-        Ok(pidfd_open(pid, PidfdFlags::NONBLOCK)?)
-    }
-
-    /// Sends a signal. It is not an error if the process has already exited, because signals are
-    /// only used to stop it.
-    pub fn signal(self, signal: Signal) -> io::Result<()> {
-        match self.open_pidfd() {
-            Ok(handle) if self.is_running() => match pidfd_send_signal(&handle, signal) {
-                Ok(()) | Err(Errno::SRCH) => Ok(()),
-                Err(errno) => Err(errno.into()),
-            },
-            Ok(_) => Ok(()),
-            Err(error) if error.raw_os_error() == Some(Errno::SRCH.raw_os_error()) => Ok(()),
-            Err(error) => Err(error),
-        }
-    }
 }
 
 impl RunningProcess {
@@ -338,6 +295,8 @@ pub async fn active_clients(
 
 #[cfg(test)]
 mod tests {
+    use std::os::fd::OwnedFd;
+
     use super::*;
 
     #[test]

@@ -4,8 +4,8 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use super::systemd::shell_quote;
 use crate::installation::install::{Install, resolve};
+use crate::system::shell::shell_quote;
 
 /// A wrapper that passes its arguments on, or has the database's name, is far smaller than this
 /// fraction of the database.

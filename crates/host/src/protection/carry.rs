@@ -19,7 +19,8 @@ use super::session::Session;
 use super::state::State;
 use super::{Protector, stop_export};
 use crate::adapter::aegis::vault;
-use crate::process::{ProcessIdentity, proc};
+use crate::process::identity::ProcessIdentity;
+use crate::process::proc;
 use crate::system::boot_clock;
 use crate::system::wall_clock::unix_ms;
 

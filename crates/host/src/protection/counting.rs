@@ -14,7 +14,7 @@ use crate::adapter::aegis::count::models::{GRAPH, USERS};
 use crate::adapter::aegis::count::{Context, KnownItems, OLD_SECRETS, Server};
 use crate::adapter::aegis::survey::Survey;
 use crate::helper::file_jobs::FileJob;
-use crate::process::ProcessIdentity;
+use crate::process::identity::ProcessIdentity;
 use crate::process::launch::Launch;
 use crate::system::spans;
 use crate::system::wall_clock::unix_ms;

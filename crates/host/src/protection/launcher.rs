@@ -17,10 +17,11 @@ use tokio::process::Command;
 
 use crate::copies::Store;
 use crate::helper::file_jobs::{FileJob, Location};
-use crate::helper::tools::describe_failure;
-use crate::helper::{Job, JobDocument, owner_prefix, read, write};
+use crate::helper::{Job, owner_prefix, read};
 use crate::storage::files::{io_context, run_blocking};
+use crate::storage::job_file::{JobDocument, write};
 use crate::storage::{files, json_file};
+use crate::system::tools::describe_failure;
 
 /// How often a job on files is run if its process dies. Each is safe to repeat.
 const FILE_JOB_ATTEMPTS: usize = 3;

@@ -19,7 +19,6 @@ mod copy_notes;
 mod counting;
 mod fence;
 pub mod launcher;
-mod own_log;
 pub(crate) mod peers;
 pub mod preview;
 mod reboot;
@@ -39,18 +38,18 @@ pub(crate) mod volatile;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use aegis_updates_core::advice::forecast::STRANDED_WRITES;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::carry::Carry;
 use aegis_updates_core::data::copy::CopyId;
 use aegis_updates_core::data::fence::Cause;
 use aegis_updates_core::data::host::DataHost;
 use aegis_updates_core::data::procedure::{self, Prepared, Purpose};
-use aegis_updates_core::data::reasons::{Finding, Hold};
+use aegis_updates_core::data::reasons::{Finding, Objection};
 use aegis_updates_core::data::routine::CHECKED;
 use aegis_updates_core::data::status::{DataStatus, LostData};
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::fleet::observation::{Notice, Report};
+use aegis_updates_core::forecast::STRANDED_WRITES;
 use aegis_updates_core::host_machine::{
     DataCopy, DataEffect, DataOutcome, DataTask, Failure, FailureKind, Ledger, Protection, Work,
 };
@@ -66,9 +65,9 @@ use self::launcher::Helper;
 use self::session::Session;
 use crate::adapter::Adapter;
 use crate::adapter::aegis::vault::VAULT_MODEL;
+use crate::availability::moved_clients::strands_writes;
 use crate::availability::readiness::ReadinessSwitch;
 use crate::cluster_link::ClusterLink;
-use crate::forecast::strands_writes;
 pub use crate::helper::listener::fence_marker;
 use crate::installation::install::Install;
 use crate::process::ProcessManager;
@@ -155,7 +154,7 @@ impl Protector {
         {
             self.adapter.check_restorable("--restore-copy")?;
         }
-        let mut session = Session::open(self).await.map_err(Hold::Failed)?;
+        let mut session = Session::open(self).await.map_err(Objection::Failed)?;
         session.is_rehearsal = matches!(effect, DataEffect::Rehearse(_));
         session.is_comparison = *effect == DataEffect::Compare;
         if session.is_comparison
@@ -168,7 +167,7 @@ impl Protector {
         if let DataEffect::Rehearse(task) | DataEffect::Protect(task) = effect {
             if task.is_rollback && !session.state.records.is_checked() {
                 let usable = session.check_whole_copy_is_usable(task.target).await;
-                usable.map_err(Hold::Failed)?;
+                usable.map_err(Objection::Failed)?;
             } else if let Some(intent) = intent.filter(|_| !task.is_rollback) {
                 settings_notes = Box::pin(session.stage_settings(task, intent)).await?;
             }
@@ -178,7 +177,8 @@ impl Protector {
                 let rehearsed = self.rehearse(&mut session, task);
                 let prepared = cancel.run_until_cancelled(rehearsed).await;
                 let prepared = prepared.ok_or_else(Failure::cancelled)?;
-                let mut prepared = prepared.map_err(|hold| session.explain(task, hold))?;
+                let mut prepared =
+                    prepared.map_err(|objection| session.explain(task, objection))?;
                 let deadlines = intent.map(|it| it.deadlines.clone()).unwrap_or_default();
                 prepared
                     .findings
@@ -186,7 +186,8 @@ impl Protector {
                 let mut outcome = DataOutcome::from_rehearsal(&prepared.findings, &task.policy);
                 if prepared.is_checked {
                     let tried = Box::pin(session.try_settings(task)).await;
-                    settings_notes.extend(tried.map_err(|hold| session.explain(task, hold))?);
+                    settings_notes
+                        .extend(tried.map_err(|objection| session.explain(task, objection))?);
                     if let (Ok(_), Some(version)) = (self.adapter.as_aegis(), &task.version) {
                         outcome.notes.extend(untested_note(version));
                     }
@@ -203,7 +204,7 @@ impl Protector {
                     self.memory.held_since.send_replace(Some(Instant::now()));
                 }
                 let prepared = procedure::protect(&mut session, task).await;
-                let prepared = prepared.map_err(|hold| session.explain(task, hold))?;
+                let prepared = prepared.map_err(|objection| session.explain(task, objection))?;
                 DataOutcome {
                     protection: Protection {
                         comparison_due: prepared.is_checked,
@@ -255,7 +256,11 @@ impl Protector {
     }
 
     /// Runs the rehearsal, and records its result for display.
-    async fn rehearse(&self, session: &mut Session<'_>, task: &DataTask) -> Result<Prepared, Hold> {
+    async fn rehearse(
+        &self,
+        session: &mut Session<'_>,
+        task: &DataTask,
+    ) -> Result<Prepared, Objection> {
         let record = |result: &str| {
             let text = format!("{result} for binary {}", task.target.short());
             let text = Some(text).filter(|_| !task.is_rollback);
@@ -270,10 +275,10 @@ impl Protector {
         match &result {
             Ok(_) if session.state.records.survivors(task.target).is_some() => record("passed"),
             Err(
-                Hold::RefusesLogin
-                | Hold::WouldLose { .. }
-                | Hold::DoesNotStart { .. }
-                | Hold::WrongVersion { .. },
+                Objection::RefusesLogin
+                | Objection::WouldLose { .. }
+                | Objection::DoesNotStart { .. }
+                | Objection::WrongVersion { .. },
             ) => record("failed"),
             _ => {}
         }
@@ -322,7 +327,7 @@ impl Protector {
         is_rollback: bool,
     ) -> Result<(), Failure> {
         self.end_admission().await;
-        let mut session = Session::open(self).await.map_err(Hold::Failed)?;
+        let mut session = Session::open(self).await.map_err(Objection::Failed)?;
         let Some(copy) = copy else {
             let purpose = if is_rollback {
                 Purpose::Rollback
@@ -337,15 +342,15 @@ impl Protector {
         let limit = copy.timeout;
         let why = format!("copying the data directory timed out after {limit}");
         let prepared = timeout(limit.as_duration(), prepare).await;
-        Ok(prepared.map_err(|_| Hold::Failed(Unknown::failed(why)))??)
+        Ok(prepared.map_err(|_| Objection::Failed(Unknown::failed(why)))??)
     }
 
     /// Checks that a `--back-up-data` copy fits, and also the files that its restore would replace.
     pub async fn check_whole_copy(&self) -> Result<(), Failure> {
-        let mut session = Session::open(self).await.map_err(Hold::Failed)?;
-        session.process().await.map_err(Hold::Failed)?;
+        let mut session = Session::open(self).await.map_err(Objection::Failed)?;
+        session.process().await.map_err(Objection::Failed)?;
         let checked = procedure::check_room(&mut session, 2).await;
-        checked.map_err(|why| Hold::Failed(why).into())
+        checked.map_err(|why| Objection::Failed(why).into())
     }
 
     /// Whether such a copy must be restored before this binary starts. If that is unknown, it must.
@@ -362,13 +367,13 @@ impl Protector {
         }
         let retire =
             async { procedure::retire_whole_copies(&mut Session::open(self).await?, good).await };
-        retire.await.map_err(|why| Hold::Failed(why).into())
+        retire.await.map_err(|why| Objection::Failed(why).into())
     }
 
     /// Drops the restart in progress, because a database backup is about to replace all data.
     pub async fn abandon_restart(&self) -> Result<(), Failure> {
         let abandon = async { procedure::abandon(&mut Session::open(self).await?).await };
-        abandon.await.map_err(|why| Hold::Failed(why).into())
+        abandon.await.map_err(|why| Objection::Failed(why).into())
     }
 
     /// Called every second. Deletes the copies that have expired.

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use aegis_updates_core::data::reading::Reading;
-use aegis_updates_core::data::reasons::{Finding, Hold};
+use aegis_updates_core::data::reasons::{Finding, Objection};
 use aegis_updates_core::data::timing::RestartTimes;
 use aegis_updates_core::data::trial::{Files, Trial, TrialOutcome};
 use aegis_updates_core::host_machine::DataTask;
@@ -119,7 +119,7 @@ impl Session<'_> {
         &self,
         task: &DataTask,
         findings: &[Finding],
-    ) -> Result<(), Hold> {
+    ) -> Result<(), Objection> {
         let (seen, records) = (&self.observations, &self.state.records);
         let secrets = findings.iter().find_map(|finding| match finding {
             Finding::WillCarry(export) => Some(export.secrets),
@@ -135,7 +135,7 @@ impl Session<'_> {
             .iter()
             .any(|it| it.has_records(USERS.name));
         if seen.refuses_login && has_users && needs_import && !task.is_rollback {
-            return Err(Hold::RefusesLogin);
+            return Err(Objection::RefusesLogin);
         }
         Ok(())
     }

@@ -25,8 +25,9 @@ use crate::adapter::aegis::Aegis;
 use crate::adapter::aegis::vault::Secrets;
 use crate::helper::file_jobs::Location;
 use crate::installation::install::Install;
+use crate::process::identity::ProcessIdentity;
 use crate::process::launch::Launch;
-use crate::process::{ProcessIdentity, proc};
+use crate::process::proc;
 use crate::storage::files::{io_context, run_blocking};
 use crate::storage::json_file;
 

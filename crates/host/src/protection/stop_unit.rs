@@ -14,8 +14,9 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::Protector;
+use crate::process::identity::ProcessIdentity;
 use crate::process::systemd::{SECRETS_UNIT_PREFIX, systemctl};
-use crate::process::{Error, ProcessIdentity, proc, run_manager};
+use crate::process::{Error, proc, run_manager};
 
 /// How long the export may take. systemd kills it a little later.
 pub const TIME_LIMIT: Duration = Duration::from_secs(20);

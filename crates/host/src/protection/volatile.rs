@@ -16,7 +16,7 @@ use super::carry::{running_holder, vault_written_in};
 use super::session::Session;
 use crate::adapter::Adapter;
 use crate::adapter::aegis::count::{Context, KnownItems, Server};
-use crate::process::ProcessIdentity;
+use crate::process::identity::ProcessIdentity;
 use crate::process::launch::Launch;
 use crate::system::wall_clock::unix_ms;
 

@@ -14,10 +14,11 @@ use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::shared_binary::Sharer;
 use serde::{Deserialize, Serialize};
 
-use crate::helper::{self, JobDocument};
 use crate::installation::install::resolve;
 use crate::process::detect::{DetectedManager, detect_manager};
-use crate::process::{ProcessIdentity, proc};
+use crate::process::identity::ProcessIdentity;
+use crate::process::proc;
+use crate::storage::job_file::{self, JobDocument};
 use crate::storage::{files, json_file};
 use crate::system::boot_clock;
 
@@ -53,7 +54,7 @@ impl Neighbor {
             boot_ms: boot_clock::now_ms(),
             sharer,
         };
-        helper::write(&self.report_path, report)
+        job_file::write(&self.report_path, report)
     }
 
     /// Returns `None` unless the daemon is running and has reported recently.

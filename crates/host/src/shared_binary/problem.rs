@@ -8,7 +8,7 @@ use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::shared_binary::Obstacle;
 
-use crate::process::systemd::shell_quote;
+use crate::system::shell::shell_quote;
 
 #[derive(Debug, Clone)]
 pub(crate) enum Problem {

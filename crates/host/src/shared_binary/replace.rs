@@ -13,11 +13,11 @@ use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 
 use crate::binary::install::attributes;
-use crate::binary::install::copy::copy_contents;
-use crate::helper::tools::describe_failure;
+use crate::storage::copy::copy_contents;
 use crate::storage::digests::{FileIdentity, digest_with_identity};
 use crate::storage::files;
 use crate::system::session::{Owner, as_user};
+use crate::system::tools::describe_failure;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[non_exhaustive]

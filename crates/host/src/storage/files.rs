@@ -1,6 +1,7 @@
 //! File system helpers: atomic and durable writes, errors that name the operation and the path, and
 //! a way to run blocking work from async code. They resolve paths through `guarded`.
 
+pub use crate::system::blocking::run_blocking;
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -225,26 +226,6 @@ pub fn parent(path: &Path) -> &Path {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
     }
-}
-
-/// Runs `work` on Tokio's blocking thread pool and returns its result. A panic is propagated.
-#[cfg(not(feature = "replay"))]
-pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) => match error.try_into_panic() {
-            Ok(panic) => std::panic::resume_unwind(panic),
-            // The task is only cancelled when the runtime shuts down, which drops this future next.
-            Err(_) => std::future::pending().await,
-        },
-    }
-}
-
-/// Runs `work` inline, because the `replay` feature makes test runs deterministic and
-/// single-threaded.
-#[cfg(feature = "replay")]
-pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    work()
 }
 
 /// Formats a file error with its cause.

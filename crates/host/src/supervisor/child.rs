@@ -15,8 +15,9 @@ use tokio::time::Instant;
 
 use super::log;
 use super::protocol::ProcessExit;
+use crate::process::identity::ProcessIdentity;
 use crate::process::launch::Launch;
-use crate::process::{ProcessIdentity, StopSignal, proc};
+use crate::process::{StopSignal, proc};
 use crate::storage::files::{Error, io_context};
 use crate::storage::{files, guarded};
 use crate::system::session;

@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 use crate::adapter::{Adapter, Peer};
-use crate::process::systemd::shell_quote;
 use crate::storage::files::{self, run_blocking};
 use crate::storage::json_file;
+use crate::system::shell::shell_quote;
 
 const FILE_NAME: &str = "leader.json";
 

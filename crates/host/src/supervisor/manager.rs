@@ -20,9 +20,8 @@ use tokio::time::{Instant, sleep};
 
 use super::state::SupervisorState;
 use super::{ConfigComparison, Outcome, Reply, Request, Settings, Status, log, socket};
-use crate::process::{
-    Error, FAILURE_LOG_LINES, ProcessIdentity, ProcessManager, format_failure, proc,
-};
+use crate::process::identity::ProcessIdentity;
+use crate::process::{Error, FAILURE_LOG_LINES, ProcessManager, format_failure, proc};
 use crate::storage::digests::KnownDigest;
 use crate::storage::files;
 use crate::storage::files::io_context;

@@ -10,7 +10,7 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::host_machine::LaunchConfig;
 use serde::{Deserialize, Serialize};
 
-use crate::process::ProcessIdentity;
+use crate::process::identity::ProcessIdentity;
 use crate::storage::digests::KnownDigest;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

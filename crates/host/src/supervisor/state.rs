@@ -16,8 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use super::protocol::DesiredState;
 use super::settings::Settings;
+use crate::process::identity::ProcessIdentity;
 use crate::process::launch::Launch;
-use crate::process::{ProcessIdentity, proc};
+use crate::process::proc;
 use crate::storage::digests::KnownDigest;
 use crate::storage::files::{Error, io_context};
 use crate::storage::json_file;

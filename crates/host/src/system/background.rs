@@ -12,7 +12,7 @@ use std::{panic, thread};
 
 use rustix::process::{getpriority_process, setpriority_process};
 
-use crate::storage::files;
+use super::blocking;
 
 /// Gives a thread a third of the normal CPU weight, so that it still meets its deadline on a
 /// saturated host.
@@ -55,11 +55,11 @@ pub(crate) fn is_background_task() -> bool {
     !cfg!(feature = "replay") && IS_BACKGROUND.try_with(|value| *value).unwrap_or(false)
 }
 
-/// Like `files::run_blocking`, but at low priority if the caller is a background task.
+/// Like `blocking::run_blocking`, but at low priority if the caller is a background task.
 pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
-    files::run_blocking(with_task_priority(work)).await
+    blocking::run_blocking(with_task_priority(work)).await
 }
 
 /// Wraps blocking work so that it has the priority of the current task, whichever thread calls it.

@@ -10,7 +10,7 @@ use std::fs;
 use std::io;
 
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::host_machine::Now;
+use aegis_updates_core::base::now::Now;
 #[cfg(not(feature = "replay"))]
 use rustix::time::{ClockId, clock_gettime};
 

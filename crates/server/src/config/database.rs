@@ -7,13 +7,13 @@ use std::path::PathBuf;
 
 use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::duration::Millis;
-use aegis_updates_host::adapter::aegis::command_line::CommandLine;
 pub use aegis_updates_host::adapter::http::{
     Capacity, Condition, Counter, Endpoint, Listing, MemberPointers, MinFollowers, RestartGuard,
     Settings as Http,
 };
 use aegis_updates_host::installation::install::Install;
 pub use aegis_updates_host::process::StopSignal;
+use aegis_updates_host::process::command_line::CommandLine;
 pub use aegis_updates_host::process::launch::argument;
 use aegis_updates_host::process::pm2::ecosystem::EcosystemFile;
 use aegis_updates_host::storage::files;

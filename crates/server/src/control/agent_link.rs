@@ -24,11 +24,10 @@ use aegis_updates_core::plans::balancer_waits::{self, BalancerWait};
 use aegis_updates_core::plans::spec::{DrainExpiry, Release};
 use aegis_updates_core::releases::repository::Repository;
 use aegis_updates_core::state_machine::commands::release::roll_newest;
-use aegis_updates_core::state_machine::restart;
-use aegis_updates_core::state_machine::wall_clock;
+use aegis_updates_core::state_machine::{restart, wall_clock};
 use aegis_updates_host::adapter::Peer;
-use aegis_updates_host::binary::fetch::peer_fetch;
 use aegis_updates_host::cluster_link::{ClusterLink, Piece, ProposalError};
+use aegis_updates_host::executor::peer_fetch;
 use anyhow::Context as _;
 use futures_util::TryFutureExt as _;
 use futures_util::future::BoxFuture;
@@ -246,7 +245,10 @@ impl ClusterLink for AgentLink {
 
 fn proposal_error(error: WriteError) -> ProposalError {
     match error {
-        WriteError::Refused(refusal) => ProposalError::Refused(refusal),
+        WriteError::Refused(refusal) => ProposalError::Refused {
+            code: refusal.code(),
+            message: refusal.to_string(),
+        },
         WriteError::NotWritten(cause) => ProposalError::NotWritten(cause.to_string()),
         WriteError::OutcomeUnknown => ProposalError::OutcomeUnknown,
     }

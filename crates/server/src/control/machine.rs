@@ -30,7 +30,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::journal_buffer::JournalBuffer;
-use super::service::{FencedState, JournalCursor};
+use super::service::{CapturedState, JournalCursor};
 use crate::migration::{self, checkpoint};
 
 /// The first byte of a submission's payload, which identifies its encoding. A migration checkpoint
@@ -60,7 +60,7 @@ pub struct PublishedState {
     /// fence.
     snapshot_digest: watch::Sender<Option<SnapshotDigest>>,
     /// The state as of that write fence.
-    fenced: Mutex<Option<FencedState>>,
+    captured: Mutex<Option<CapturedState>>,
 }
 
 /// A state snapshot's ID, and the digest that this member computed for it.
@@ -85,7 +85,7 @@ impl StateMachine {
             index: watch::channel(0).0,
             recent: Mutex::default(),
             snapshot_digest: watch::channel(None).0,
-            fenced: Mutex::default(),
+            captured: Mutex::default(),
         });
         let machine = Self {
             published: published.clone(),
@@ -117,9 +117,9 @@ impl PublishedState {
         self.snapshot_digest.subscribe()
     }
 
-    pub fn fenced(&self) -> Option<FencedState> {
-        let fenced = self.fenced.locked();
-        fenced.clone()
+    pub fn captured(&self) -> Option<CapturedState> {
+        let captured = self.captured.locked();
+        captured.clone()
     }
 
     pub fn last_applied(&self) -> LastApplied {
@@ -185,9 +185,9 @@ impl StateMachine {
     /// If the entry at `index` raised a write fence, captures the state and its digest for the
     /// state snapshot. This must happen immediately, because the next entry can change the state.
     fn capture_snapshot(&self, state: &State, index: u64) {
-        if let Some(id) = snapshots::fenced_at(state, index) {
-            let fenced = Some((id, Arc::new(state.clone())));
-            *self.published.fenced.locked() = fenced;
+        if let Some(id) = snapshots::captured_at(state, index) {
+            let captured = Some((id, Arc::new(state.clone())));
+            *self.published.captured.locked() = captured;
             match managed_state::digest(state) {
                 Ok(digest) => drop(
                     self.published

@@ -98,7 +98,7 @@ pub trait StateService {
     /// Returns the most recent state snapshot that this member saw start, with the cluster state at
     /// that log entry. A state snapshot is a signed digest of the operator-managed state, which is
     /// frozen ("fenced") while it is taken.
-    fn fenced_state(&self) -> Option<FencedState> {
+    fn captured_state(&self) -> Option<CapturedState> {
         None
     }
 }
@@ -245,7 +245,7 @@ pub struct WriteRequest {
 }
 
 /// A state snapshot's ID, and the cluster state as of the log entry that started the snapshot.
-pub type FencedState = (SnapshotId, Arc<State>);
+pub type CapturedState = (SnapshotId, Arc<State>);
 
 /// The position of a journal record: its log index, and its ordinal within that entry.
 pub type JournalCursor = (u64, u32);

@@ -1,7 +1,7 @@
 //! The warnings of `doctor` about how the database replicates and is restarted.
 
 use aegis_updates_host::adapter::Adapter;
-use aegis_updates_host::adapter::aegis::command_line::CommandLine;
+use aegis_updates_host::process::command_line::CommandLine;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::launch::Launch;
 use aegis_updates_host::process::pm2::{App, BootRisk, boot_risk, pm2_shell_command};

@@ -10,7 +10,7 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::limits::ISOLATED_AFTER;
 use aegis_updates_host::availability::readiness::ReadinessSwitch;
-use aegis_updates_host::process::ProcessIdentity;
+use aegis_updates_host::process::identity::ProcessIdentity;
 use aegis_updates_host::storage::json_file;
 use aegis_updates_host::system::boot_clock::BootClock;
 use serde::{Deserialize, Serialize};

@@ -18,9 +18,9 @@ use aegis_updates_host::adapter::Adapter;
 use aegis_updates_host::agent::ledger_file;
 use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
 use aegis_updates_host::binary::inspect::Inspector;
+use aegis_updates_host::binary::install::private_copy;
 use aegis_updates_host::cluster_link::ClusterLink;
 use aegis_updates_host::executor;
-use aegis_updates_host::installation::private_link;
 use aegis_updates_host::protection::catalog::Catalog;
 use aegis_updates_host::protection::preview::DataPreview;
 use aegis_updates_host::trust::Keyring;
@@ -86,7 +86,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     super::damage::check_before_start(&config)?;
     let mut identity = identity(&config, &options).await?;
     clone_check::check(&config, &identity).await?;
-    private_link::replace_with_copy(&config.database.install()).map_err(Error::Files)?;
+    private_copy::replace_with_copy(&config.database.install()).map_err(Error::Files)?;
     let is_claimed = ownership::claim(&config, &identity.cluster).map_err(Error::Marker)?;
     let adapter = host::adapter(&config).map_err(Error::Host)?;
     // The ledger is the host agent's durable record of its progress.

@@ -6,9 +6,10 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use aegis_updates_host::process::systemd::{drop_in_command, shell_quote};
+use aegis_updates_host::process::systemd::drop_in_command;
 use aegis_updates_host::storage::files;
 use aegis_updates_host::storage::files::io_context;
+use aegis_updates_host::system::shell::shell_quote;
 
 use crate::config::{Config, DEFAULT_PATH};
 

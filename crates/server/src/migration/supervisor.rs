@@ -10,7 +10,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_host::process::ProcessIdentity;
+use aegis_updates_host::process::identity::ProcessIdentity;
 use aegis_updates_host::storage::files::{Error, io_context};
 use aegis_updates_host::storage::json_file;
 use rustix::process::Signal;

@@ -22,7 +22,8 @@ use crate::encoding::decode;
 use crate::mutex::MutexExt as _;
 use crate::platform::rocks::{IteratorMode, WriteBatch};
 use crate::platform::{run_blocking, spawn_background};
-use crate::types::{Snapshot, Types};
+use crate::store::RaftSnapshot;
+use crate::types::Types;
 
 /// A snapshot build that is running on a background thread.
 pub(crate) struct Builder {
@@ -67,7 +68,7 @@ impl Builder {
 impl RaftSnapshotBuilder<Types> for Builder {
     type SnapshotData = SnapshotFile;
 
-    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+    async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
         let stopped_error =
             || io::Error::other("the Raft snapshot builder stopped before it finished");
         let pointer = self
@@ -80,7 +81,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
         let pointer = run_blocking(move || make_current(&disk, pointer))
             .await
             .map_err(io::Error::other)??;
-        Ok(Snapshot {
+        Ok(RaftSnapshot {
             meta: pointer.meta()?,
             snapshot: pointer.to_file(&self.disk.snapshot_dir),
         })

@@ -9,7 +9,7 @@
 //! Facts are the events in the journal, the cluster's audit log.
 
 use aegis_updates_core::base::ids::SnapshotId;
-use aegis_updates_core::base::limits::{FENCE_MAX, RUN_STEP_MAX};
+use aegis_updates_core::base::limits::{RUN_STEP_MAX, WRITE_BLOCK_MAX};
 use aegis_updates_core::journal::fact::Fact;
 
 use super::journal_state::JournalState;
@@ -17,7 +17,7 @@ use crate::trace::{FactEntry, Trace, TraceEvent};
 
 /// The fence's deadline is checked only when the next entry is applied, and the clock can advance
 /// by `RUN_STEP_MAX` between entries.
-const FENCE_DURATION_MAX_MS: u64 = FENCE_MAX.0 + RUN_STEP_MAX.0;
+const FENCE_DURATION_MAX_MS: u64 = WRITE_BLOCK_MAX.0 + RUN_STEP_MAX.0;
 
 /// One period in which the write fence was up.
 struct Fence<'a> {

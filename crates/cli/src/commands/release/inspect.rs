@@ -13,9 +13,10 @@ use aegis_updates_host::trust::keys::digest;
 use super::{format_size, names};
 use crate::commands::policy::format_activation;
 use crate::exit::{Exit, Failure};
+use crate::output;
 use crate::output::term::{data, note};
 use crate::output::{Column, columns};
-use crate::{CommandResult, Session, output};
+use crate::session::{CommandResult, Session};
 
 const RELEASE: &[Column<Release>] = columns![Release:
     "version" version, "platform" platform, "size" size_bytes as format_size, "sha256" sha256, "notes" notes,

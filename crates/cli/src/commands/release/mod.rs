@@ -27,8 +27,9 @@ use super::sign::{PublisherVerb, check_binary_or_archive, run_publisher_command}
 use super::upload;
 use crate::exit::{Exit, Failure};
 use crate::output::term::{data, note};
-use crate::output::{Column, columns, confirm};
-use crate::{CommandResult, Session, output};
+use crate::output::{Column, columns};
+use crate::session::{CommandResult, Session};
+use crate::{confirm, output};
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {

@@ -203,7 +203,7 @@ fn certificate(path: &Path) -> anyhow::Result<Certificate> {
     let path = path.display();
     let certificate = read().with_context(|| format!("failed to read certificate {path}"))?;
     if let Some(why) = certificate.unsupported_reason() {
-        crate::note!("warning: hosts will ignore {path}: {why}");
+        crate::output::term::note!("warning: hosts will ignore {path}: {why}");
     }
     Ok(certificate)
 }

@@ -10,9 +10,8 @@
 //! their names because they are part of the released library API.
 
 mod nodes;
-mod repeats;
-mod wrap;
 
+pub use crate::output::wrap::WIDTH;
 use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 
@@ -24,18 +23,16 @@ use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::text::{format_names, split_log};
 use aegis_updates_core::released_text::{explain_code, has_cause};
 
-pub(crate) use self::repeats::Repeats;
-pub(crate) use self::wrap::keep_first_log;
-pub use self::wrap::wrapped;
 use super::compat;
-use crate::args::Format;
 use crate::exit::Exit;
+use crate::globals::Format;
+use crate::output;
+pub(crate) use crate::output::repeats::Repeats;
 use crate::output::term;
-use crate::{CommandResult, Session, output};
+pub(crate) use crate::output::wrap::keep_first_log;
+pub use crate::output::wrap::wrapped;
+use crate::session::{CommandResult, Session};
 
-/// The column at which text is wrapped. Most terminals are at least this wide, and longer lines are
-/// hard to read.
-pub const WIDTH: usize = 100;
 const PROGRESS_BAR_WIDTH: usize = 20;
 /// Maximum number of waits with the same code to print in full. An unreachable rack, for example,
 /// causes one per host.

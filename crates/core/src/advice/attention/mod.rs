@@ -298,7 +298,7 @@ pub fn start_warnings(state: &State, view: &ClusterView) -> Vec<String> {
 
 /// Reports a state snapshot that is waiting for database backups, which also delays later
 /// snapshots.
-fn backup_wait(snapshot: &snapshots::Snapshot) -> Option<Wait> {
+fn backup_wait(snapshot: &snapshots::StateSnapshot) -> Option<Wait> {
     let missing: Vec<&str> = snapshot.missing_backups().map(NodeName::as_str).collect();
     let detail = format!(
         "state snapshot {} is waiting for the database backup on {}",

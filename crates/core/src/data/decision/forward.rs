@@ -12,7 +12,7 @@
 use super::conversion::Conversions;
 use super::proposal::{Proposal, consent, keep_files, survivors};
 use crate::data::evidence::{self, Facts, Situation, Stop, lost_with_process};
-use crate::data::values::{Hold, Loss, Start, does_not_start, merge};
+use crate::data::values::{Loss, Objection, Start, does_not_start, merge};
 
 pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     let mut known = merge(facts.situation.missing(), lost_in_last_attempt(facts));
@@ -25,11 +25,11 @@ pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     }
     let evidence = match evidence::gather(facts) {
         // `--skip-rehearsal` alone would be refused again. `decide` handles a trial that saw a loss.
-        Err(Stop::Hold(Hold::NotRehearsed(why)))
+        Err(Stop::Objection(Objection::NotRehearsed(why)))
             if is_conversion_at_stake(facts) && !facts.has_seen_shortfall() =>
         {
             let consent = consent(&facts.task.policy, facts.layout.convertible.clone());
-            return Err(Hold::ConversionNotRehearsed { why, consent }.into());
+            return Err(Objection::ConversionNotRehearsed { why, consent }.into());
         }
         evidence => evidence?,
     };
@@ -40,7 +40,7 @@ pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
         false => Conversions::default(),
     };
     if let Some((model, why)) = conversions.interrupted.last().cloned() {
-        return Err(Hold::NotConverted { model, why }.into());
+        return Err(Objection::NotConverted { model, why }.into());
     }
     // Consent covers a whole model, so both kinds are listed: a small loss must not hide a large one.
     let losses = conversions.remaining([shortfall.unsaved, shortfall.unreadable].concat());
@@ -134,11 +134,11 @@ mod tests {
         };
         let why = Unknown::unavailable("no sandbox");
         facts.answers.trials.insert(trial, Err(why));
-        let Err(Stop::Hold(hold)) = decide(&facts) else {
+        let Err(Stop::Objection(objection)) = decide(&facts) else {
             panic!("the conversion is not proven");
         };
         let advice = "add --accept-loss documents --skip-rehearsal";
-        assert!(hold.to_string().ends_with(advice), "{hold}");
+        assert!(objection.to_string().ends_with(advice), "{objection}");
 
         facts.task.policy.accept_loss.insert("documents".to_owned());
         assert!(propose(&facts).is_ok());

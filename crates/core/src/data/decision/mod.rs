@@ -28,8 +28,8 @@ use self::proposal::{Proposal, keep_files, uncounted_changes};
 pub(super) use self::verification::{Basis, Expected, Tolerance, Verdict, is_explained, judge};
 use crate::data::evidence::{Facts, Live, Situation, Stop, lost_with_process};
 use crate::data::values::{
-    Action, Amount, CopyId, CopyInfo, CopyKind, DataTask, Finding, Hold, Loss, Reading, Restore,
-    Start, Storage, Unknown, merge, models_of, newest,
+    Action, Amount, CopyId, CopyInfo, CopyKind, DataTask, Finding, Loss, Objection, Reading,
+    Restore, Start, Storage, Unknown, merge, models_of, newest,
 };
 
 /// What a task restores.
@@ -60,8 +60,8 @@ pub(super) fn choose_restore(task: &DataTask, copies: &[CopyInfo]) -> RestoreCho
 pub fn decide(facts: &Facts) -> Result<Start, Stop> {
     match propose(facts).and_then(|proposal| add_common_losses(facts, proposal)) {
         // This refusal would advise skipping the check that has just seen a loss.
-        Err(Stop::Hold(Hold::NotRehearsed(why))) if facts.has_seen_shortfall() => {
-            Err(Hold::Failed(why).into())
+        Err(Stop::Objection(Objection::NotRehearsed(why))) if facts.has_seen_shortfall() => {
+            Err(Objection::Failed(why).into())
         }
         proposal => require_consent(facts, proposal?),
     }
@@ -140,7 +140,7 @@ fn require_consent(facts: &Facts, proposal: Proposal) -> Result<Start, Stop> {
     let needs_export = facts.layout.storage != Storage::Memory
         && refused.iter().any(|loss| loss.amount == Amount::Uncounted);
     let login = facts.live.failure().filter(|why| why.is_login());
-    Err(Stop::Hold(Hold::WouldLose {
+    Err(Stop::Objection(Objection::WouldLose {
         action,
         login: login.filter(|_| needs_export).cloned(),
         consent: consent(policy, models_of(&refused)),
@@ -169,7 +169,7 @@ fn is_caused_by_release(facts: &Facts, loss: &Loss) -> bool {
 fn without_directory(facts: &Facts) -> Result<Vec<Loss>, Stop> {
     let policy = &facts.task.policy;
     if let Some(copy) = &policy.restore_copy {
-        return Err(Hold::NoSuchCopy(copy.clone()).into());
+        return Err(Objection::NoSuchCopy(copy.clone()).into());
     }
     match (&facts.live, facts.layout.storage) {
         // The verified process is gone, and its successor has not passed verification. Without a
@@ -188,7 +188,7 @@ fn without_directory(facts: &Facts) -> Result<Vec<Loss>, Stop> {
         (_, Storage::Unknown | Storage::Directory) if policy.skip_rehearsal => Ok(Vec::new()),
         (_, Storage::Unknown | Storage::Directory) => {
             let why = "it needs `database.data_dir` in this host's configuration";
-            Err(Hold::NotRehearsed(Unknown::unavailable(why)).into())
+            Err(Objection::NotRehearsed(Unknown::unavailable(why)).into())
         }
     }
 }
@@ -220,10 +220,10 @@ mod tests {
                 is_unsaved,
             };
             let proposal = keep_files(vec![Loss::new(model, amount)]);
-            let Err(Stop::Hold(hold)) = require_consent(&facts, proposal) else {
+            let Err(Stop::Objection(objection)) = require_consent(&facts, proposal) else {
                 panic!("the loss needs consent");
             };
-            let text = hold.to_string();
+            let text = objection.to_string();
             assert_eq!(text.contains("Do not roll it"), is_bad, "{text}");
             assert!(text.ends_with(&format!("--accept-loss {model}")), "{text}");
         }

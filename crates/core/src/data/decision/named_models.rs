@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use super::proposal::{Proposal, survivors};
 use crate::data::evidence::{Facts, Stop};
 use crate::data::values::{
-    Amount, CopyId, Files, Hold, Loss, Reading, Restore, Start, does_not_start, merge,
+    Amount, CopyId, Files, Loss, Objection, Reading, Restore, Start, does_not_start, merge,
 };
 use crate::plans::data_policy::{OTHER_FILES, REPLICATED_WRITES};
 
 pub(super) fn propose(facts: &Facts, copy: &CopyId) -> Result<Proposal, Stop> {
     // A converted copy lacks every other model.
     if copy.is_converted() || !facts.copies.iter().any(|known| known.id == *copy) {
-        return Err(Hold::NoSuchCopy(copy.clone()).into());
+        return Err(Objection::NoSuchCopy(copy.clone()).into());
     }
     let models = covered_restorable(facts);
     check_names(facts, &models)?;
@@ -37,7 +37,7 @@ fn check_names(facts: &Facts, models: &BTreeSet<String>) -> Result<(), Stop> {
     let mut restorable = facts.layout.restorable.clone();
     restorable.insert(OTHER_FILES.to_owned());
     if models.is_empty() {
-        return Err(Hold::NothingToRestore { restorable }.into());
+        return Err(Objection::NothingToRestore { restorable }.into());
     }
     // The restart itself may need consent for a model that no copy restores.
     for model in facts.task.policy.accept_loss.difference(models) {
@@ -47,7 +47,7 @@ fn check_names(facts: &Facts, models: &BTreeSet<String>) -> Result<(), Stop> {
             || readings.any(|reading| reading.models.contains_key(model));
         if !is_known {
             let model = model.clone();
-            return Err(Hold::NoSuchModel { model, restorable }.into());
+            return Err(Objection::NoSuchModel { model, restorable }.into());
         }
     }
     Ok(())
@@ -63,7 +63,7 @@ fn read_copy(facts: &Facts, copy: &CopyId, models: &BTreeSet<String>) -> Result<
     losses.retain(|loss| models.contains(&loss.model));
     if !losses.is_empty() {
         let copy = copy.clone();
-        return Err(Hold::UnreadableCopy { copy, losses }.into());
+        return Err(Objection::UnreadableCopy { copy, losses }.into());
     }
     Ok(reading.clone())
 }

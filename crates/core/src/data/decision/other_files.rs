@@ -10,8 +10,8 @@ use crate::data::evidence::{
     Facts, Live, Question, Risk, Rollback, Situation, Stop, collapsed, filled_entries,
 };
 use crate::data::values::{
-    Amount, CopyId, CopyKind, Files, Hold, Loss, OtherFiles, PATH_PREFIX, Restore, Start, Storage,
-    Trial, TrialOutcome, Unknown, entry_of, has_wal_name, merge,
+    Amount, CopyId, CopyKind, Files, Loss, Objection, OtherFiles, PATH_PREFIX, Restore, Start,
+    Storage, Trial, TrialOutcome, Unknown, entry_of, has_wal_name, merge,
 };
 use crate::plans::data_policy::OTHER_FILES;
 
@@ -258,7 +258,7 @@ fn trial<'a>(facts: &'a Facts, binaries: &[Digest]) -> Result<Option<&'a TrialOu
         None => Err(Stop::Ask(Question::Trial(trial))),
         // Consent is not requested for a loss that another attempt may rule out.
         Some(Err(why @ Unknown::Failed { .. })) if !facts.task.policy.skip_rehearsal => {
-            Err(Hold::Failed(why.clone()).into())
+            Err(Objection::Failed(why.clone()).into())
         }
         Some(outcome) => Ok(outcome.as_ref().ok()),
     }

@@ -19,8 +19,8 @@ use super::named_models::{covered_restorable, explicitly_named};
 use super::proposal::{Proposal, keep_files, survivors, uncounted_changes};
 use crate::data::evidence::{self, Evidence, Facts, Live, Situation, Stop};
 use crate::data::values::{
-    Amount, CopyId, CopyKind, Hold, Loss, Read, Reading, Restore, Start, Unknown, does_not_start,
-    merge, models_of,
+    Amount, CopyId, CopyKind, Loss, Objection, Read, Reading, Restore, Start, Unknown,
+    does_not_start, merge, models_of,
 };
 
 pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
@@ -38,7 +38,7 @@ pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     match evidence::gather(facts) {
         // This host can never run a trial, and its node does not serve. Starting the old binary
         // destroys nothing, because the files are saved first and the node is verified afterwards.
-        Err(Stop::Hold(Hold::NotRehearsed(Unknown::Unavailable { .. })))
+        Err(Stop::Objection(Objection::NotRehearsed(Unknown::Unavailable { .. })))
             if facts.task.policy.recovery && is_out =>
         {
             Ok(without_trial(facts, copy))
@@ -118,7 +118,7 @@ fn after_trial(
     // Consent is not requested for a loss that another attempt may avoid.
     for (model, why) in conversions.interrupted {
         if losses.iter().any(|loss| loss.model == model) {
-            return Err(Hold::NotConverted { model, why }.into());
+            return Err(Objection::NotConverted { model, why }.into());
         }
     }
     let start = Start {

@@ -121,7 +121,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::data::evidence::questions::{Question, Stop};
     use crate::data::values::layout::Storage;
-    use crate::data::values::reasons::Hold;
+    use crate::data::values::reasons::Objection;
 
     pub fn stopped_node(writer: Digest) -> Facts {
         Facts {
@@ -158,12 +158,12 @@ pub(crate) mod tests {
             (
                 Some(Err(why())),
                 false,
-                Some(Stop::Hold(Hold::NotRehearsed(why()))),
+                Some(Stop::Objection(Objection::NotRehearsed(why()))),
             ),
             (
                 Some(Err(why())),
                 true,
-                Some(Stop::Hold(Hold::Failed(why()))),
+                Some(Stop::Objection(Objection::Failed(why()))),
             ),
         ] {
             let mut facts = stopped_node(binary);

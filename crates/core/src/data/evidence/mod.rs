@@ -2,7 +2,7 @@
 //!
 //! Nothing here changes a file or permits a start. Trials run on scratch copies, and `decision`
 //! requires consent for the losses. If a trial has not run yet, `?` returns `Stop::Ask`, and the
-//! decision is repeated with the answer. If it cannot run, `?` returns `Stop::Hold`.
+//! decision is repeated with the answer. If it cannot run, `?` returns `Stop::Objection`.
 //!
 //! | The target in its trial | Result of `gather` |
 //! |---|---|
@@ -29,7 +29,6 @@ pub mod outage;
 mod questions;
 pub mod replication;
 mod restore_cost;
-pub mod routine;
 mod situation;
 mod trials;
 mod unreadable;
@@ -45,7 +44,7 @@ use self::trials::{
     TargetTrial, compares_values, forecasts_rollback, target_trial, writer_then_target,
 };
 pub(super) use self::without_trial::{lost_with_process, unrehearsed};
-use crate::data::values::{Finding, Hold, Loss, Read, Reading, Unknown, models_of};
+use crate::data::values::{Finding, Loss, Objection, Read, Reading, Unknown, models_of};
 use crate::plans::version;
 
 pub(super) struct Evidence<'a> {
@@ -106,7 +105,7 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
 
 fn hold_for_torn(model: &str) -> Stop {
     let model = model.to_owned();
-    Hold::NotRehearsed(Unknown::Torn { model }).into()
+    Objection::NotRehearsed(Unknown::Torn { model }).into()
 }
 
 /// Returns what only the live process holds, for a rollback that needs no trial otherwise. Unchanged
@@ -119,7 +118,7 @@ pub(super) fn only_unsaved(facts: &Facts) -> Result<Vec<Loss>, Stop> {
         return Ok(Vec::new());
     }
     match gather(facts) {
-        Err(Stop::Hold(Hold::NotRehearsed(_))) => Ok(Vec::new()),
+        Err(Stop::Objection(Objection::NotRehearsed(_))) => Ok(Vec::new()),
         evidence => Ok(evidence?.shortfall.unsaved),
     }
 }
@@ -134,7 +133,7 @@ fn check_version(expected: Option<&str>, target: &Reading) -> Result<Option<Find
         return Ok(Some(Finding::ReportsVersion(reported)));
     }
     let expected = expected.to_owned();
-    Err(Hold::WrongVersion { reported, expected }.into())
+    Err(Objection::WrongVersion { reported, expected }.into())
 }
 
 /// Reports the values that the trial of both binaries could not compare.

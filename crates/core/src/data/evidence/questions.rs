@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::facts::Facts;
 use crate::base::digest::Digest;
-use crate::data::values::{CopyId, Files, Hold, Read, Reading, Trial, TrialOutcome};
+use crate::data::values::{CopyId, Files, Objection, Read, Reading, Trial, TrialOutcome};
 use crate::plans::data_policy::OTHER_FILES;
 
 /// A fact that the decision needs.
@@ -31,12 +31,12 @@ pub enum Question {
 pub enum Stop {
     /// `procedure` gathers the fact, and runs the decision again.
     Ask(Question),
-    Hold(Hold),
+    Objection(Objection),
 }
 
-impl From<Hold> for Stop {
-    fn from(hold: Hold) -> Self {
-        Self::Hold(hold)
+impl From<Objection> for Stop {
+    fn from(objection: Objection) -> Self {
+        Self::Objection(objection)
     }
 }
 
@@ -46,9 +46,9 @@ impl Facts {
             Some(Ok(outcome)) => Ok(outcome),
             // An earlier trial has shown a shortfall, so the refusal must not advise skipping trials.
             Some(Err(why)) if !self.answers.after_save.is_empty() => {
-                Err(Hold::Failed(why.clone()).into())
+                Err(Objection::Failed(why.clone()).into())
             }
-            Some(Err(why)) => Err(Hold::NotRehearsed(why.clone()).into()),
+            Some(Err(why)) => Err(Objection::NotRehearsed(why.clone()).into()),
             None => Err(Stop::Ask(Question::Trial(trial))),
         }
     }
@@ -70,7 +70,9 @@ impl Facts {
         let mut trial = Trial::new(&self.files(), binaries);
         trial.digests.insert(model.to_owned());
         match self.trial(trial) {
-            Err(Stop::Hold(Hold::NotRehearsed(why))) => Err(Hold::Failed(why).into()),
+            Err(Stop::Objection(Objection::NotRehearsed(why))) => {
+                Err(Objection::Failed(why).into())
+            }
             result => result,
         }
     }
@@ -117,7 +119,7 @@ impl Facts {
         match &self.answers.recount {
             Some(Ok(reading)) => Ok(reading),
             // Only a suspected loss leads here, so the refusal must not advise skipping the check.
-            Some(Err(why)) => Err(Hold::Failed(why.clone()).into()),
+            Some(Err(why)) => Err(Objection::Failed(why.clone()).into()),
             None => Err(Stop::Ask(Question::Recount)),
         }
     }

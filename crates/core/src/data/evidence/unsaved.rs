@@ -8,7 +8,7 @@
 use super::facts::Facts;
 use super::questions::{Question, Stop};
 use super::situation::Situation;
-use crate::data::values::{Amount, Hold, Loss, Reading, Unknown};
+use crate::data::values::{Amount, Loss, Objection, Reading, Unknown};
 
 /// How many saves a rehearsal awaits while clients could explain the shortfall. A record that replaces
 /// a deleted one right after a save leaves the same counts as one that is never saved.
@@ -54,7 +54,7 @@ pub(super) fn find(
     };
     match result {
         // An inconclusive check never blocks an automatic rollback.
-        Err(Stop::Hold(_)) if facts.task.policy.recovery => Ok(Vec::new()),
+        Err(Stop::Objection(_)) if facts.task.policy.recovery => Ok(Vec::new()),
         result => result,
     }
 }
@@ -97,7 +97,7 @@ fn add_renamed(
     }
     match facts.answers.after_save.last() {
         None => return Err(Stop::Ask(Question::AfterSave)),
-        Some(Err(why)) => return Err(Hold::Failed(why.clone()).into()),
+        Some(Err(why)) => return Err(Objection::Failed(why.clone()).into()),
         Some(Ok(later)) => tables.retain(|table| state(live, table) == state(later, table)),
     }
     let rows: u64 = tables.iter().filter_map(|it| live.count(SQL, it)).sum();
@@ -132,7 +132,7 @@ fn confirm(facts: &Facts, mut held: Reading, target: &Reading) -> Result<Vec<Los
         match later {
             _ if held.models.is_empty() => {}
             Ok(later) => keep_steady(&mut held, later),
-            Err(why) => return Err(Hold::Failed(why.clone()).into()),
+            Err(why) => return Err(Objection::Failed(why.clone()).into()),
         }
     }
     if held.models.is_empty() {
@@ -167,7 +167,7 @@ fn confirm(facts: &Facts, mut held: Reading, target: &Reading) -> Result<Vec<Los
 fn check_visible(facts: &Facts, held: &Reading, target: &Reading) -> Result<(), Stop> {
     for Loss { model, .. } in held.damaged_by(target) {
         if held.has_records(&model) && facts.recount()?.has_records(&model) {
-            return Err(Hold::Failed(Unknown::Blind { model }).into());
+            return Err(Objection::Failed(Unknown::Blind { model }).into());
         }
     }
     Ok(())

@@ -10,7 +10,7 @@ use crate::data::decision::decide_after_stop;
 use crate::data::evidence::{collapsed, filled_entries};
 use crate::data::records::Restart;
 use crate::data::values::{
-    Amount, Baseline, CopyKind, DataTask, Files, Hold, Loss, Start, Storage, Trial, Unknown,
+    Amount, Baseline, CopyKind, DataTask, Files, Loss, Objection, Start, Storage, Trial, Unknown,
     is_unbroken, newest,
 };
 use crate::plans::data_policy::OTHER_FILES;
@@ -40,7 +40,7 @@ impl<H: DataHost> Step<'_, H> {
         task: &DataTask,
         process: Process,
         start: Start,
-    ) -> Result<Start, Hold> {
+    ) -> Result<Start, Objection> {
         let goes_back = task.is_rollback || task.policy.restore_copy.is_some();
         if !goes_back || self.host.layout().storage != Storage::Directory {
             return Ok(start);

@@ -5,13 +5,15 @@ use super::host::DataHost;
 use super::step::Step;
 use crate::data::decision::consent;
 use crate::data::evidence::{Facts, Live};
-use crate::data::values::{CopyKind, Files, Finding, Hold, LossCause, LostData, Storage, Unknown};
+use crate::data::values::{
+    CopyKind, Files, Finding, LossCause, LostData, Objection, Storage, Unknown,
+};
 use crate::plans::data_policy::{OTHER_FILES, REPLICATED_WRITES};
 
 impl<H: DataHost> Step<'_, H> {
     /// Checks that the restart's copy fits. An update also needs room for the files that its rollback
     /// replaces, so that it can always be undone.
-    pub async fn check_room_for(&mut self, facts: &Facts) -> Result<(), Hold> {
+    pub async fn check_room_for(&mut self, facts: &Facts) -> Result<(), Objection> {
         let task = &facts.task;
         let is_same_binary = task.target == facts.writer;
         let copies = match facts.layout.storage {
@@ -30,7 +32,11 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     /// Returns the findings if the restart may proceed although replicated writes are not stored.
-    pub fn without_write_store(&self, facts: &Facts, why: Unknown) -> Result<Vec<Finding>, Hold> {
+    pub fn without_write_store(
+        &self,
+        facts: &Facts,
+        why: Unknown,
+    ) -> Result<Vec<Finding>, Objection> {
         let policy = &facts.task.policy;
         if policy.accepts(REPLICATED_WRITES) || policy.recovery && self.records.may_miss_writes() {
             return Ok(vec![Finding::WritesNotStored(why)]);
@@ -41,7 +47,7 @@ impl<H: DataHost> Step<'_, H> {
             return Ok(vec![Finding::Lost(lost)]);
         }
         let consent = consent(policy, [REPLICATED_WRITES.to_owned()].into());
-        Err(Hold::WouldMissWrites { why, consent })
+        Err(Objection::WouldMissWrites { why, consent })
     }
 }
 

@@ -13,7 +13,7 @@ use crate::data::decision::{RestoreChoice, choose_restore, decide, finished_tria
 use crate::data::evidence::{Facts, Live, Stage};
 use crate::data::records::{Origin, Pending, Records, Restart};
 use crate::data::values::{
-    Baseline, CopyId, DataTask, Fence, Files, Finding, Hold, Start, Trial, Unknown,
+    Baseline, CopyId, DataTask, Fence, Files, Finding, Objection, Start, Trial, Unknown,
 };
 use crate::plans::data_policy::REPLICATED_WRITES;
 
@@ -26,7 +26,7 @@ pub struct Prepared {
 }
 
 /// Finds out, while the node serves, whether the task would be refused.
-pub async fn rehearse(host: &mut impl DataHost, task: &DataTask) -> Result<Prepared, Hold> {
+pub async fn rehearse(host: &mut impl DataHost, task: &DataTask) -> Result<Prepared, Objection> {
     let mut step = Step::load(host).await?;
     let stored = step.records.clone();
     let result = step.rehearse(task).await;
@@ -34,7 +34,7 @@ pub async fn rehearse(host: &mut impl DataHost, task: &DataTask) -> Result<Prepa
 }
 
 /// Shuts clients out, decides what happens to the data, and records that for `before_start`.
-pub async fn protect(host: &mut impl DataHost, task: &DataTask) -> Result<Prepared, Hold> {
+pub async fn protect(host: &mut impl DataHost, task: &DataTask) -> Result<Prepared, Objection> {
     let mut step = Step::load(host).await?;
     let stored = step.records.clone();
     let result = step.protect(task).await;
@@ -42,7 +42,7 @@ pub async fn protect(host: &mut impl DataHost, task: &DataTask) -> Result<Prepar
 }
 
 impl<H: DataHost> Step<'_, H> {
-    async fn rehearse(&mut self, task: &DataTask) -> Result<Prepared, Hold> {
+    async fn rehearse(&mut self, task: &DataTask) -> Result<Prepared, Objection> {
         self.records.forget_rehearsal();
         let process = self.begin(task).await?;
         if self.records.is_uncountable() {
@@ -68,17 +68,17 @@ impl<H: DataHost> Step<'_, H> {
         let may_go_unchecked = self.records.may_go_unchecked();
         let (files, verified) = (facts.files(), self.records.writer().unwrap_or(facts.writer));
         match (answer(self.host, facts, decide).await, write_refusal) {
-            (Err(Hold::NotRehearsed(Unknown::NotCountable)), _) if may_go_unchecked => {
+            (Err(Objection::NotRehearsed(Unknown::NotCountable)), _) if may_go_unchecked => {
                 // Any binary without routes fails a whole trial, so the verified one is tried alone.
                 match run_trial(self.host, task, &Trial::new(&files, &[verified])).await {
                     Err(Unknown::NotCountable) => self.records.record_countable(false),
-                    Err(why) => return Err(Hold::NotRehearsed(why)),
-                    Ok(_) => return Err(Hold::NotRehearsed(Unknown::NotCountable)),
+                    Err(why) => return Err(Objection::NotRehearsed(why)),
+                    Ok(_) => return Err(Objection::NotRehearsed(Unknown::NotCountable)),
                 }
                 self.rehearse_uncountable(task).await
             }
-            (Err(hold), Some(_)) => Err(with_consent_to_miss_writes(hold)),
-            (Err(hold), None) | (Ok(_), Some(hold)) => Err(hold),
+            (Err(objection), Some(_)) => Err(with_consent_to_miss_writes(objection)),
+            (Err(objection), None) | (Ok(_), Some(objection)) => Err(objection),
             (Ok((mut start, facts)), None) => {
                 findings.append(&mut start.findings);
                 self.record_trials(&facts, &start);
@@ -109,7 +109,7 @@ impl<H: DataHost> Step<'_, H> {
         }
     }
 
-    async fn protect(&mut self, task: &DataTask) -> Result<Prepared, Hold> {
+    async fn protect(&mut self, task: &DataTask) -> Result<Prepared, Objection> {
         let process = self.begin(task).await?;
         if self.records.is_uncountable() {
             return self.protect_uncountable(task).await;
@@ -159,12 +159,12 @@ impl<H: DataHost> Step<'_, H> {
         records.record_decision(task, Pending { start, fence, save });
     }
 
-    async fn rehearse_uncountable(&mut self, task: &DataTask) -> Result<Prepared, Hold> {
+    async fn rehearse_uncountable(&mut self, task: &DataTask) -> Result<Prepared, Objection> {
         self.uncountable_restore(task).await?;
         Ok(Prepared::default())
     }
 
-    async fn protect_uncountable(&mut self, task: &DataTask) -> Result<Prepared, Hold> {
+    async fn protect_uncountable(&mut self, task: &DataTask) -> Result<Prepared, Objection> {
         let copy = self.uncountable_restore(task).await?;
         // Without counts, an earlier attempt has left nothing to compare with.
         // Half-restored files stay recorded until their repair begins, because this attempt may be withdrawn.
@@ -188,14 +188,14 @@ impl<H: DataHost> Step<'_, H> {
     /// Returns the copy that the task restores. A database without counts has no known models, so
     /// only a `--back-up-data` copy qualifies. `host_machine::data_loss::rollback_loses_writes` keeps
     /// an automatic rollback from discarding writes with it.
-    async fn uncountable_restore(&mut self, task: &DataTask) -> Result<Option<CopyId>, Hold> {
+    async fn uncountable_restore(&mut self, task: &DataTask) -> Result<Option<CopyId>, Objection> {
         let copies = match task.is_rollback && task.policy.restore_copy.is_none() {
             true => self.host.copies().await?,
             false => Vec::new(),
         };
         match choose_restore(task, &copies) {
             RestoreChoice::Nothing | RestoreChoice::UnreadableModels => Ok(None),
-            RestoreChoice::NamedModels(_) => Err(Hold::NothingToRestore {
+            RestoreChoice::NamedModels(_) => Err(Objection::NothingToRestore {
                 restorable: BTreeSet::new(),
             }),
             RestoreChoice::WholeCopy(copy) => {
@@ -207,7 +207,7 @@ impl<H: DataHost> Step<'_, H> {
 
     /// Completes an interrupted restore, and finds out whether the database can count its data.
     /// During a restart the process is not asked, because it may be an unverified binary.
-    async fn begin(&mut self, task: &DataTask) -> Result<Process, Hold> {
+    async fn begin(&mut self, task: &DataTask) -> Result<Process, Objection> {
         let process = self.host.process().await?;
         self.finish_restores().await?;
         self.require_repair(task).await?;
@@ -224,10 +224,10 @@ impl<H: DataHost> Step<'_, H> {
         &mut self,
         stored: &Records,
         task: &DataTask,
-        result: Result<Prepared, Hold>,
-    ) -> Result<Prepared, Hold> {
-        if let Some(hold) = result.as_ref().err().filter(|_| task.is_rollback) {
-            self.records.record_refusal(task, hold);
+        result: Result<Prepared, Objection>,
+    ) -> Result<Prepared, Objection> {
+        if let Some(objection) = result.as_ref().err().filter(|_| task.is_rollback) {
+            self.records.record_refusal(task, objection);
         }
         if self.records != *stored
             && let Err(why) = self.store().await
@@ -246,9 +246,9 @@ impl<H: DataHost> Step<'_, H> {
 }
 
 /// Extends the consent that a refusal asks for, so that one flag allows the next attempt.
-fn with_consent_to_miss_writes(mut hold: Hold) -> Hold {
-    if let Hold::WouldLose { consent, .. } = &mut hold {
+fn with_consent_to_miss_writes(mut objection: Objection) -> Objection {
+    if let Objection::WouldLose { consent, .. } = &mut objection {
         consent.models.insert(REPLICATED_WRITES.to_owned());
     }
-    hold
+    objection
 }

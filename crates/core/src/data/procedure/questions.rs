@@ -3,7 +3,7 @@
 use super::host::{DataHost, Sampling};
 use crate::data::evidence::{Answers, Facts, Question, Stop};
 use crate::data::values::{
-    Conversion, Converted, CopyId, DataTask, Hold, Start, Trial, TrialOutcome, Unknown,
+    Conversion, Converted, CopyId, DataTask, Objection, Start, Trial, TrialOutcome, Unknown,
 };
 
 /// How often a trial is run if its files were torn or it was interrupted.
@@ -15,11 +15,11 @@ pub(super) async fn answer(
     host: &mut impl DataHost,
     mut facts: Facts,
     decide: impl Fn(&Facts) -> Result<Start, Stop>,
-) -> Result<(Start, Facts), Hold> {
+) -> Result<(Start, Facts), Objection> {
     loop {
         match decide(&facts) {
             Ok(start) => return Ok((start, facts)),
-            Err(Stop::Hold(hold)) => return Err(hold),
+            Err(Stop::Objection(objection)) => return Err(objection),
             Err(Stop::Ask(Question::Trial(trial))) => {
                 let outcome = run_trial(host, &facts.task, &trial).await;
                 facts.answers.trials.insert(trial, outcome);

@@ -7,7 +7,7 @@ use super::host::{DataHost, Process};
 use super::step::Step;
 use crate::base::text::format_names;
 use crate::data::values::{Export, Loss, Storage, Unknown};
-use crate::fleet::observation::Outlook;
+use crate::plans::outlook::Outlook;
 
 /// What a reboot does to a drained node's data.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

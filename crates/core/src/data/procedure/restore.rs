@@ -12,7 +12,9 @@ use super::save::Purpose;
 use super::step::Step;
 use crate::data::decision::{RestoreChoice, choose_restore};
 use crate::data::records::{Pending, Restart, RestoresEnd};
-use crate::data::values::{CopyId, CopyInfo, DataTask, Finding, Hold, Restore, Start, Unknown};
+use crate::data::values::{
+    CopyId, CopyInfo, DataTask, Finding, Objection, Restore, Start, Unknown,
+};
 
 impl<H: DataHost> Step<'_, H> {
     /// Runs all five steps. The database must be stopped.
@@ -21,11 +23,11 @@ impl<H: DataHost> Step<'_, H> {
         task: &DataTask,
         pending: Pending,
         purpose: Purpose<'_>,
-    ) -> Result<(), Hold> {
+    ) -> Result<(), Objection> {
         // Once it is recorded, a restore without a source would block every start for good.
         for Restore { copy, .. } in &pending.start.restores {
             if self.host.copies().await?.iter().all(|it| it.id != *copy) {
-                return Err(Hold::NoSuchCopy(copy.clone()));
+                return Err(Objection::NoSuchCopy(copy.clone()));
             }
         }
         let start = pending.start.clone();
@@ -116,7 +118,7 @@ impl<H: DataHost> Step<'_, H> {
     ///
     /// Without that copy no repair is possible, so every task may proceed. The caller runs
     /// `finish_restores` first, and stores the records after a refusal.
-    pub(super) async fn require_repair(&mut self, task: &DataTask) -> Result<(), Hold> {
+    pub(super) async fn require_repair(&mut self, task: &DataTask) -> Result<(), Objection> {
         let Some(restart) = self.records.restart().filter(|it| it.is_half_restored()) else {
             return Ok(());
         };
@@ -127,7 +129,7 @@ impl<H: DataHost> Step<'_, H> {
             return Ok(());
         }
         self.records.release_copy(&copy)?;
-        Err(Hold::Failed(Unknown::unavailable(format!(
+        Err(Objection::Failed(Unknown::unavailable(format!(
             "copy {copy} is only partly restored. Run `aegis-updates rollback` to complete the restore. \
              To keep the mixed files instead, run `aegis-updates node delete-copy NODE {copy}` and try again"
         ))))

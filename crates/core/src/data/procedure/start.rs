@@ -11,7 +11,7 @@ use super::step::Step;
 use crate::base::digest::Digest;
 use crate::data::decision::{RestoreChoice, choose_restore, decide};
 use crate::data::records::{Pending, Restart};
-use crate::data::values::{DataTask, Fence, Hold, Start, Unknown, is_same_hold, is_unbroken};
+use crate::data::values::{DataTask, Fence, Objection, Start, Unknown, is_same_hold, is_unbroken};
 
 /// What becomes of the decision from before the stop.
 #[derive(Debug)]
@@ -69,7 +69,7 @@ pub async fn before_start(
     host: &mut impl DataHost,
     binary: Digest,
     purpose: Purpose<'_>,
-) -> Result<(), Hold> {
+) -> Result<(), Objection> {
     let mut records = host.load().await?;
     // A plan of cluster version 1 does not call `protect`, so its restore is recorded here.
     if purpose == Purpose::Rollback && records.restart().is_none() && !records.is_checked() {
@@ -114,7 +114,7 @@ impl<H: DataHost> Step<'_, H> {
         binary: Digest,
         process: Process,
         purpose: Purpose<'_>,
-    ) -> Result<(), Hold> {
+    ) -> Result<(), Objection> {
         let now = AfterStop {
             is_checked: self.records.is_checked(),
             fence: self.host.fence(),
@@ -140,8 +140,8 @@ impl<H: DataHost> Step<'_, H> {
             ),
             Next::Decide => (self.decide_again(&task, process).await?, now.fence),
         };
-        if let Err(hold) = &decided {
-            self.records.record_refusal(&task, hold);
+        if let Err(objection) = &decided {
+            self.records.record_refusal(&task, objection);
             self.store().await?;
         }
         let start = decided?;
@@ -154,9 +154,9 @@ impl<H: DataHost> Step<'_, H> {
         &mut self,
         task: &DataTask,
         process: Process,
-    ) -> Result<Result<Start, Hold>, Unknown> {
-        if let Err(hold) = self.require_repair(task).await {
-            return Ok(Err(hold));
+    ) -> Result<Result<Start, Objection>, Unknown> {
+        if let Err(objection) = self.require_repair(task).await {
+            return Ok(Err(objection));
         }
         let facts = self.observe(task, process, Sampling::Once).await?;
         let decided = answer(self.host, facts, decide).await;

@@ -2,19 +2,19 @@
 
 use super::host::{DataHost, Process};
 use super::step::Step;
-use crate::data::values::{Amount, Finding, Hold, Unknown};
+use crate::data::values::{Amount, Finding, Objection, Unknown};
 
 /// How long a check that may pass is repeated.
 const RETRY_MS: u64 = 10_000;
 
 impl<H: DataHost> Step<'_, H> {
-    /// Returns the findings if the node serves despite `hold`. An import that is due stays due, and
+    /// Returns the findings if the node serves despite `objection`. An import that is due stays due, and
     /// every copy stays.
     pub(super) async fn end_unchecked(
         &mut self,
-        hold: &Hold,
+        objection: &Objection,
     ) -> Result<Option<Vec<Finding>>, Unknown> {
-        let Some((restart, why)) = self.records.restart().zip(cause_of(hold)) else {
+        let Some((restart, why)) = self.records.restart().zip(cause_of(objection)) else {
             return Ok(None);
         };
         let binary = restart.last_binary();
@@ -48,10 +48,10 @@ impl<H: DataHost> Step<'_, H> {
 }
 
 /// Returns why the data could not be counted, or `None` if records are known to be missing.
-fn cause_of(hold: &Hold) -> Option<&Unknown> {
-    match hold {
-        Hold::NotVerified(why) => Some(why),
-        Hold::Missing(losses) => match &losses.first()?.amount {
+fn cause_of(objection: &Objection) -> Option<&Unknown> {
+    match objection {
+        Objection::NotVerified(why) => Some(why),
+        Objection::Missing(losses) => match &losses.first()?.amount {
             Amount::NotServed { why, .. } => Some(why),
             _ => None,
         },

@@ -5,23 +5,23 @@ use super::comparison::Check;
 use super::host::{DataHost, Process};
 use super::step::Step;
 use crate::data::records::Restart;
-use crate::data::values::{Amount, Finding, Hold, Loss, Storage, Unknown};
+use crate::data::values::{Amount, Finding, Loss, Objection, Storage, Unknown};
 use crate::plans::data_policy::OTHER_FILES;
 
 /// Returns the findings if the node may serve.
-pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
+pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Objection> {
     let mut result = attempt(host).await;
-    let has_failed = matches!(result, Err(Hold::Failed(Unknown::Failed { .. })));
+    let has_failed = matches!(result, Err(Objection::Failed(Unknown::Failed { .. })));
     if has_failed && forget_missing_copy(host).await == Ok(true) {
         result = attempt(host).await;
     }
-    let hold = match result {
+    let objection = match result {
         Ok(findings) => return Ok(findings),
-        Err(Hold::Failed(why)) => Hold::NotVerified(why),
-        Err(hold) => hold,
+        Err(Objection::Failed(why)) => Objection::NotVerified(why),
+        Err(objection) => objection,
     };
-    let unchecked = async { Step::load(host).await?.end_unchecked(&hold).await };
-    unchecked.await.ok().flatten().ok_or(hold)
+    let unchecked = async { Step::load(host).await?.end_unchecked(&objection).await };
+    unchecked.await.ok().flatten().ok_or(objection)
 }
 
 /// Continues the restart without the origin's copy if that is gone, and returns whether it is.
@@ -38,13 +38,13 @@ async fn forget_missing_copy(host: &mut impl DataHost) -> Result<bool, Unknown> 
     host.store(&records).await.map(|()| true)
 }
 
-/// Returns `Hold::Failed` if the comparison could not be completed.
-async fn attempt(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
+/// Returns `Objection::Failed` if the comparison could not be completed.
+async fn attempt(host: &mut impl DataHost) -> Result<Vec<Finding>, Objection> {
     Step::load(host).await?.verify().await
 }
 
 impl<H: DataHost> Step<'_, H> {
-    async fn verify(&mut self) -> Result<Vec<Finding>, Hold> {
+    async fn verify(&mut self) -> Result<Vec<Finding>, Objection> {
         let Some(restart) = self.records.restart().cloned() else {
             if !self.records.carry().export().is_empty() {
                 // The daemon repeats an import that fails.
@@ -75,7 +75,7 @@ impl<H: DataHost> Step<'_, H> {
         }
         // Lost records do not return, and new ones must not hide them. A route may start to work.
         if !restart.lacks_only_access() {
-            return Err(Hold::Missing(restart.missing().to_vec()));
+            return Err(Objection::Missing(restart.missing().to_vec()));
         }
         let mut refused = Vec::new();
         if let Err(why) = self.import(binary).await {
@@ -103,7 +103,7 @@ impl<H: DataHost> Step<'_, H> {
             self.records
                 .record_unverified(binary, verdict.missing.clone())?;
             self.store().await?;
-            return Err(Hold::Missing(verdict.missing));
+            return Err(Objection::Missing(verdict.missing));
         }
         for lost in lost_in_crash(&self.records) {
             let is_same = |it: &Finding| matches!(it, Finding::Lost(it) if it.model == lost.model);

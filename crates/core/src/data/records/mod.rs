@@ -19,7 +19,7 @@ pub(super) use self::transitions::RestoresEnd;
 use crate::base::digest::Digest;
 use crate::base::ids::Generation;
 use crate::data::values::{
-    Baseline, Carry, DataStatus, DataTask, Finding, History, Hold, Reading, Retained, Start,
+    Baseline, Carry, DataStatus, DataTask, Finding, History, Objection, Reading, Retained, Start,
     WrongState, models_of,
 };
 
@@ -44,7 +44,7 @@ pub struct Records {
     /// The last plan accepted that this host misses replicated writes. So does its automatic rollback.
     may_miss_writes: bool,
     /// Why the last rollback was refused.
-    refused_rollback: Option<Hold>,
+    refused_rollback: Option<Objection>,
     /// The losses that may not have reached the ledger yet. Each comparison reports them again.
     unreported: Vec<Finding>,
     /// The number of the newest copy. Numbers are never reused.
@@ -150,15 +150,17 @@ impl Records {
             status.missing = models_of(restart.missing());
         }
         match &self.refused_rollback {
-            Some(Hold::WouldLose { consent, login, .. }) => {
+            Some(Objection::WouldLose { consent, login, .. }) => {
                 status.rollback_loses = consent.models.clone();
                 status.rollback_needs_login = Some(login.is_some());
             }
-            Some(Hold::WouldMissWrites { consent, .. }) => {
+            Some(Objection::WouldMissWrites { consent, .. }) => {
                 status.rollback_loses = consent.models.clone();
                 status.rollback_needs_login = Some(false);
             }
-            Some(Hold::NotRehearsed(why)) => status.rollback_needs_skip_rehearsal = !why.may_pass(),
+            Some(Objection::NotRehearsed(why)) => {
+                status.rollback_needs_skip_rehearsal = !why.may_pass()
+            }
             Some(_) | None => {}
         }
         status
@@ -229,8 +231,8 @@ impl Records {
     }
 
     /// Records why a rollback was refused, for `status`. The refusal of any other task clears that.
-    pub(crate) fn record_refusal(&mut self, task: &DataTask, hold: &Hold) {
-        self.refused_rollback = task.is_rollback.then(|| hold.clone());
+    pub(crate) fn record_refusal(&mut self, task: &DataTask, objection: &Objection) {
+        self.refused_rollback = task.is_rollback.then(|| objection.clone());
     }
 
     /// Forgets the refusal of a rollback, unless the task only starts the `current` binary again after

@@ -8,6 +8,7 @@ pub mod layout;
 pub mod other_files;
 pub mod reading;
 pub mod reasons;
+pub mod routine;
 pub mod shut_out;
 mod start;
 pub mod status;
@@ -27,7 +28,7 @@ pub(super) use self::other_files::listing::{
 };
 pub(super) use self::other_files::{Baseline, History, OtherFiles, PATH_PREFIX, entry_of};
 pub(super) use self::reading::{Amount, Items, Loss, Reading, merge, models_of};
-pub(super) use self::reasons::{Action, Consent, Finding, Hold, does_not_start};
+pub(super) use self::reasons::{Action, Consent, Finding, Objection, does_not_start};
 pub(super) use self::start::{Restore, Start};
 pub(super) use self::status::{DataStatus, LossCause, LostData};
 pub(super) use self::task::DataTask;

@@ -27,7 +27,7 @@ const WRITES_NOT_STORED: &str =
 
 /// Why a binary may not start, or a node may not serve.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Hold {
+pub enum Objection {
     #[error("{}{}", login_advice(.login), describe_refusal(.action, .losses, .consent))]
     WouldLose {
         action: Action,
@@ -228,13 +228,13 @@ impl Finding {
     }
 }
 
-impl From<WrongState> for Hold {
+impl From<WrongState> for Objection {
     fn from(state: WrongState) -> Self {
         Self::Failed(state.into())
     }
 }
 
-impl From<Unknown> for Hold {
+impl From<Unknown> for Objection {
     fn from(why: Unknown) -> Self {
         Self::Failed(why)
     }
@@ -347,7 +347,7 @@ fn describe_fewer_records(loss: &Loss) -> String {
     }
 }
 
-pub(crate) fn does_not_start(detail: &str) -> Hold {
+pub(crate) fn does_not_start(detail: &str) -> Objection {
     let detail = detail.to_owned();
-    Hold::DoesNotStart { detail }
+    Objection::DoesNotStart { detail }
 }

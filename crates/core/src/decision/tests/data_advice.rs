@@ -14,13 +14,13 @@ use crate::base::digest::Digest;
 use crate::base::failure::Class;
 use crate::base::ids::PlanId;
 use crate::base::version::Cluster;
-use crate::data::replication::Note;
 use crate::data::status::{LossCause, LostData};
 use crate::data::unknown::Unknown;
 use crate::fleet::node::ReportedResult;
 use crate::fleet::observation::{Database, IntentResult};
 use crate::fleet::view::{Liveness, Sample};
 use crate::plans::data_policy::DataPolicy;
+use crate::plans::data_policy::REPLICATED_WRITES;
 use crate::plans::plan::{Direction, Status};
 use crate::plans::progress::{self, Step};
 use crate::plans::spec::Spec;
@@ -166,7 +166,11 @@ fn pending_loss_is_shown_without_advice_to_acknowledge_it() {
     for status in [Status::InProgress, Status::Completed] {
         let mut fixture = cluster(3, status);
         let losses = &mut sample(&mut fixture, 2).remarks.data.pending_losses;
-        losses.extend(Note::Down.loss(false));
+        losses.push(LostData::new(
+            REPLICATED_WRITES,
+            None,
+            LossCause::Interrupted,
+        ));
         let pending = wait(&fixture, "data_loss_pending");
         assert!(pending.detail.starts_with("n2 may have lost data"));
         assert_eq!((pending.kind, pending.help), (WaitKind::Passing, vec![]));
@@ -176,8 +180,8 @@ fn pending_loss_is_shown_without_advice_to_acknowledge_it() {
 #[test]
 fn hang_is_a_possible_loss_that_points_to_the_repair() {
     let mut fixture = cluster(3, Status::Completed);
-    let loss = Note::Hung { for_ms: 20_000 }.loss(false);
-    fixture.node(2).losses.extend(loss);
+    let loss = LostData::new(REPLICATED_WRITES, None, LossCause::Interrupted);
+    fixture.node(2).losses.push(loss);
     let lost = wait(&fixture, "data_lost");
     assert_eq!(
         lost.detail,

@@ -3,7 +3,7 @@
 
 use super::harness::{Harness, new, old, rollback, stage, update};
 use crate::base::failure::Class;
-use crate::data::reasons::Hold;
+use crate::data::reasons::Objection;
 use crate::data::unknown::Unknown;
 use crate::fleet::intent::Goal;
 use crate::fleet::observation::IntentResult;
@@ -35,7 +35,7 @@ fn failure_class(harness: &mut Harness) -> Option<Class> {
 }
 
 fn killed_helper() -> Failure {
-    Hold::Failed(Unknown::failed("the helper was killed")).into()
+    Objection::Failed(Unknown::failed("the helper was killed")).into()
 }
 
 #[test]
@@ -93,13 +93,13 @@ fn rollback_cancels_a_comparison_only_once_it_is_overdue() {
 
 #[test]
 fn missing_data_blames_the_release_and_a_failed_helper_does_not() {
-    let unreadable = Hold::Failed(Unknown::unavailable("permission denied"));
+    let unreadable = Objection::Failed(Unknown::unavailable("permission denied"));
     for (effect, failure, class) in [
         ("start", killed_helper(), Class::ApplyFailed),
         ("compare_data", unreadable.into(), Class::ApplyFailed),
         (
             "compare_data",
-            Hold::Missing(Vec::new()).into(),
+            Objection::Missing(Vec::new()).into(),
             Class::HealthGateFailed,
         ),
     ] {

@@ -10,7 +10,8 @@
 use crate::base::failure::Class;
 use crate::base::version::Cluster;
 use crate::fleet::intent::{Goal, PermitKind};
-use crate::fleet::observation::{IntentResult, Observation, Outlook, Report};
+use crate::fleet::observation::{IntentResult, Observation, Report};
+use crate::plans::outlook::Outlook;
 use crate::plans::plan::Status;
 use crate::plans::progress::Step;
 use crate::plans::spec::{Kind, Spec};

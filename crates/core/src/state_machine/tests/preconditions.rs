@@ -24,12 +24,12 @@ use crate::state_machine::commands::{
 };
 use crate::state_machine::preconditions::preview_digest;
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::snapshots::fence;
+use crate::state_machine::snapshots::blocking_snapshot;
 use crate::state_machine::test_log::{PLAN, TestCluster, execute, healthy, name, new_binary, spec};
 
 /// Completes the state snapshot in progress, if any, with approvals from a majority.
 fn complete_snapshot(cluster: &mut TestCluster) {
-    let Some(snapshot) = fence(&cluster.state).map(|fenced| fenced.id) else {
+    let Some(snapshot) = blocking_snapshot(&cluster.state).map(|fenced| fenced.id) else {
         return;
     };
     for number in 1..=2 {

@@ -3,7 +3,7 @@
 use super::snapshots::{advance_time, approve_snapshot, get_snapshot, propose};
 use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, SnapshotId};
-use crate::base::limits::FENCE_MAX;
+use crate::base::limits::WRITE_BLOCK_MAX;
 use crate::base::version::Cluster;
 use crate::snapshots::{SnapshotLimits, Status};
 use crate::state_machine::commands::{ChangeSettings, Command, ProposeSnapshot};
@@ -54,7 +54,7 @@ fn snapshot_commits_at_the_configured_number() {
     let mut cluster = requiring(4, 5);
     let id = propose(&mut cluster, None);
     for member in 1..=4 {
-        assert!(get_snapshot(&cluster, id).is_fenced());
+        assert!(get_snapshot(&cluster, id).blocks_writes());
         approve_snapshot(&mut cluster, id, member, Digest::of(b"state"));
     }
     assert_eq!(cluster.state.head.snapshot_epoch, 1);
@@ -67,7 +67,7 @@ fn diverged_voter_withholds_approval_and_is_named() {
     for (member, state) in [(1, b"state"), (2, b"other"), (3, b"state")] {
         approve_snapshot(&mut cluster, id, member, Digest::of(state));
     }
-    advance_time(&mut cluster, FENCE_MAX.0);
+    advance_time(&mut cluster, WRITE_BLOCK_MAX.0);
     assert!(is_aborted(&cluster, id));
     let snapshot = get_snapshot(&cluster, id);
     assert_eq!(Vec::from_iter(snapshot.diverged_members()), [&name(2)]);
@@ -147,7 +147,7 @@ fn proposal_cannot_extend_the_fence() {
     cluster
         .apply_as_operator(limited(u64::MAX, u64::MAX))
         .unwrap();
-    advance_time(&mut cluster, FENCE_MAX.0);
+    advance_time(&mut cluster, WRITE_BLOCK_MAX.0);
     assert!(is_aborted(&cluster, SnapshotId(1)));
 }
 

@@ -10,18 +10,18 @@ use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 
 use crate::base::digest::Digest;
 use crate::base::ids::SnapshotId;
-use crate::base::limits::{CACHE_FLOORS_MAX, FENCE_MAX, SNAPSHOT_WAIT_MAX};
+use crate::base::limits::{CACHE_FLOORS_MAX, SNAPSHOT_WAIT_MAX, WRITE_BLOCK_MAX};
 use crate::fleet::node::Slot;
 use crate::journal::fact::Fact;
 use crate::plans::strategy::Strategy;
-use crate::snapshots::{Signed, Snapshot, Status};
+use crate::snapshots::{Signed, StateSnapshot, Status};
 use crate::state_machine::commands::{
     AbortSnapshot, AdvanceEpoch, ApproveSnapshot, ChangeSettings, Command, InvalidateCache,
     ProposeSnapshot, PruneJournal, Tick,
 };
 use crate::state_machine::managed_state::digest as records;
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::snapshots::{fence, fenced_at};
+use crate::state_machine::snapshots::{blocking_snapshot, captured_at};
 use crate::state_machine::state::Reply;
 use crate::state_machine::test_log::{PLAN, TestCluster, execute, name, spec};
 
@@ -56,7 +56,7 @@ pub(super) fn approve_snapshot(
         .unwrap();
 }
 
-pub(super) fn get_snapshot(cluster: &TestCluster, id: SnapshotId) -> Snapshot {
+pub(super) fn get_snapshot(cluster: &TestCluster, id: SnapshotId) -> StateSnapshot {
     cluster.state.snapshots[&id].clone()
 }
 
@@ -75,7 +75,7 @@ fn matching_majority_commits_snapshot_and_flags_mismatch() {
     let mut cluster = TestCluster::with_nodes(3);
     let id = propose(&mut cluster, None);
     assert_eq!(
-        fenced_at(&cluster.state, cluster.state.head.applied),
+        captured_at(&cluster.state, cluster.state.head.applied),
         Some(id)
     );
     // `records` computes the digest of the operator-managed state.
@@ -93,7 +93,7 @@ fn matching_majority_commits_snapshot_and_flags_mismatch() {
     // `n3` disagrees, so the majority is reached only with `n1` and `n2`.
     approve_snapshot(&mut cluster, id, 3, Digest::of(b"a flipped bit"));
     approve_snapshot(&mut cluster, id, 1, digest);
-    assert!(fence(&cluster.state).is_some());
+    assert!(blocking_snapshot(&cluster.state).is_some());
     approve_snapshot(&mut cluster, id, 2, digest);
     let snapshot = get_snapshot(&cluster, id);
     assert!(
@@ -110,8 +110,8 @@ fn fence_times_out_without_majority() {
     let id = propose(&mut cluster, None);
     let digest = records(&cluster.state).unwrap();
     approve_snapshot(&mut cluster, id, 1, digest);
-    advance_time(&mut cluster, FENCE_MAX.0 - 1);
-    assert!(fence(&cluster.state).is_some());
+    advance_time(&mut cluster, WRITE_BLOCK_MAX.0 - 1);
+    assert!(blocking_snapshot(&cluster.state).is_some());
     advance_time(&mut cluster, 1);
     assert!(matches!(
         get_snapshot(&cluster, id).status,
@@ -158,16 +158,22 @@ fn snapshot_waits_for_slots_and_earlier_snapshots() {
     };
     set_slot(&mut cluster, Some(slot));
     let (first, second) = (propose(&mut cluster, None), propose(&mut cluster, None));
-    assert!(fence(&cluster.state).is_none());
+    assert!(blocking_snapshot(&cluster.state).is_none());
     // An active plan that holds no slot does not block a snapshot. It may wait hours for its
     // window.
     set_slot(&mut cluster, None);
     advance_time(&mut cluster, 1);
-    assert_eq!(fence(&cluster.state).map(|fenced| fenced.id), Some(first));
+    assert_eq!(
+        blocking_snapshot(&cluster.state).map(|fenced| fenced.id),
+        Some(first)
+    );
     let abort = Command::AbortSnapshot(AbortSnapshot { snapshot: first });
     assert_eq!(cluster.apply_as_operator(abort.clone()), Ok(Reply::Done));
     assert_eq!(cluster.apply_as_operator(abort), Ok(Reply::Unchanged));
-    assert_eq!(fence(&cluster.state).map(|fenced| fenced.id), Some(second));
+    assert_eq!(
+        blocking_snapshot(&cluster.state).map(|fenced| fenced.id),
+        Some(second)
+    );
     let third = propose(&mut cluster, None);
     advance_time(&mut cluster, SNAPSHOT_WAIT_MAX.0);
     assert!(!get_snapshot(&cluster, second).is_open() && !get_snapshot(&cluster, third).is_open());

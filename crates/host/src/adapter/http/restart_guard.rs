@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::endpoint::fill_address;
 use super::{Endpoint, Http};
 use crate::adapter::{Error, Peer};
-use crate::process::systemd::shell_quote;
+use crate::system::shell::shell_quote;
 
 /// The supervisor handles no request meanwhile, so this is below the daemon's timeout for one.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -28,9 +28,9 @@ pub use self::compression::SIGNATURE_SIZE;
 use self::compression::{Compression, Stream, decompress};
 use self::sparse::PaxSparse;
 use super::fetch::source::RELEASE_MAX;
-use super::install::copy::ThrottledWriter;
 use super::{ArchiveFault, Error, elf};
 use crate::binary::error::staging_error;
+use crate::storage::copy::ThrottledWriter;
 use crate::storage::files;
 
 const EXTENSIONS: [&str; 8] = [".gz", ".tgz", ".zst", ".xz", ".txz", ".bz2", ".zip", ".tar"];

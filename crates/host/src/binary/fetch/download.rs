@@ -20,8 +20,8 @@ use tokio::time::timeout;
 use super::origin::Client;
 use super::source::{ArtifactSource, Limits, Transfer};
 use crate::binary::error::staging_error;
-use crate::binary::install::copy::ThrottledWriter;
 use crate::binary::{Error, archive, verify};
+use crate::storage::copy::ThrottledWriter;
 use crate::storage::files;
 use crate::system::background;
 

@@ -8,6 +8,5 @@ pub mod download;
 pub(crate) mod fetch_config;
 pub mod fetch_error;
 pub mod origin;
-pub mod peer_fetch;
 pub mod source;
 pub mod upload;

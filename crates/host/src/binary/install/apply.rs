@@ -14,14 +14,14 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_fail_point::fail_point;
 use rustix::fs::OFlags;
 
-use super::{attributes, copy};
+use super::attributes;
 use crate::binary::Error;
 use crate::binary::archive::release_dirs;
 use crate::binary::plain_file::{apply_error, digest_at, open_plain, plain_identity};
 use crate::installation::install::Install;
 use crate::installation::start_lock;
 use crate::storage::digests::{DigestCache, FileIdentity, digest_of, digest_with_identity};
-use crate::storage::{files, guarded};
+use crate::storage::{copy, files, guarded};
 use crate::system::{background, boot_clock};
 
 /// A verified binary next to the install path, ready for `apply_binary`.

@@ -7,12 +7,11 @@ use std::sync::Arc;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_fail_point::fail_point;
 
-use super::copy;
 use crate::binary::Error;
 use crate::binary::plain_file::apply_error;
 use crate::process::proc;
 use crate::storage::digests::{DigestCache, digest_of};
-use crate::storage::{files, guarded};
+use crate::storage::{copy, files, guarded};
 use crate::system::background;
 
 /// Selects the binary that `backup_current_binary` saves.

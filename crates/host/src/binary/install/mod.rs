@@ -3,5 +3,7 @@
 pub mod apply;
 pub(crate) mod attributes;
 pub mod backup;
-pub mod copy;
+pub mod private_copy;
 pub mod running;
+#[cfg(test)]
+mod start_lock_tests;

@@ -31,7 +31,7 @@ use aegis_updates_core::data::replication::Report;
 use aegis_updates_core::data::unknown::Unknown;
 
 use crate::copies::is_missing;
-use crate::process::ProcessIdentity;
+use crate::process::identity::ProcessIdentity;
 use crate::storage::files::{Error, io_context};
 use crate::storage::{files, json_file};
 use crate::system::boot_clock;

@@ -9,7 +9,7 @@ use super::clients::{Clients, REQUEST_GRACE};
 use super::control::Flag;
 
 /// Lasts from the daemon's order until the listener is released and the database is up.
-pub struct Hold<'a> {
+pub struct FenceRaiser<'a> {
     listener: &'a Listener,
     stage: Stage<'a>,
     /// The terms that were last applied, or tried.
@@ -30,7 +30,7 @@ enum Stage<'a> {
     },
 }
 
-impl<'a> Hold<'a> {
+impl<'a> FenceRaiser<'a> {
     pub const fn new(listener: &'a Listener) -> Self {
         Self {
             listener,

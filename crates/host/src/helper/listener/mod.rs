@@ -47,7 +47,7 @@ use tokio_util::task::TaskTracker;
 
 use self::control::Flag;
 pub use self::control::{Control, fence_marker};
-use self::hold::Hold;
+use self::hold::FenceRaiser;
 use self::lease::Lease;
 use self::queue::Queue;
 use self::rules::Rules;
@@ -197,7 +197,7 @@ async fn listen(settings: Settings, control: &Control, connections: TaskTracker)
 impl Listener {
     /// The main loop. Returns once the mode is `Off`.
     async fn follow_daemon(&self) -> Result<()> {
-        let mut hold: Option<Hold> = None;
+        let mut hold: Option<FenceRaiser> = None;
         let (mut wanted_at, mut progressed_at) = (Instant::now(), Instant::now());
         loop {
             let mode = self.state.lock().await.rules.mode();
@@ -221,7 +221,7 @@ impl Listener {
             let mut state = self.state.lock().await;
             let order = self.lease.order();
             if matches!(order, Order::Hold(_)) && hold.is_none() {
-                hold = Some(Hold::new(self));
+                hold = Some(FenceRaiser::new(self));
                 // A stalled replay may have let writes pass, but none may during a hold.
                 state.is_overtaking = false;
             }
@@ -230,7 +230,7 @@ impl Listener {
             }
             let facts = Facts {
                 can_fence: self.upstream.is_fenced(),
-                have_requests_ended: hold.as_ref().is_some_and(Hold::have_requests_ended),
+                have_requests_ended: hold.as_ref().is_some_and(FenceRaiser::have_requests_ended),
                 has_writes: state.has_writes(),
                 is_database_up: is_up,
                 stalled_ms: progressed_at.elapsed().as_millis() as u64,

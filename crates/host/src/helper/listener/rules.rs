@@ -27,7 +27,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{OWN_MARK, Settings};
 use crate::adapter::{FENCE_SOURCE_V6, fence_source};
-use crate::helper::tools::{run_ip, run_tool, tool_command};
+use crate::system::tools::{run_ip, run_tool, tool_command};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// How deep in the hierarchy a unit's control group can be admitted.

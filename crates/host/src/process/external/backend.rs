@@ -9,11 +9,12 @@ use futures_util::future::BoxFuture;
 
 use crate::installation::install::Install;
 use crate::process::detect::DetectedManager;
+use crate::process::identity::ProcessIdentity;
 use crate::process::launch::Launch;
 use crate::process::launch_inputs::LaunchInputs;
 use crate::process::relocation::Relocation;
 use crate::process::systemd::stop_guard::StopGuard;
-use crate::process::{Declared, Error, ProcessIdentity, ServiceChange};
+use crate::process::{Declared, Error, ServiceChange};
 
 /// The operations that `ExternalManager` needs from a specific process manager.
 pub trait ServiceBackend: Send + Sync + 'static {

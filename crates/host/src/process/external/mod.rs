@@ -38,10 +38,11 @@ pub(crate) use self::commands::{INSPECTION_MAX, run, run_unchecked};
 use self::query_time::QueryTime;
 use self::stop_record::StopRecord;
 use super::dependents::Dependents;
+use super::identity::ProcessIdentity;
 use super::launch::Launch;
 use super::{
-    Declared, Error, FAILURE_LOG_LINES, ProcessIdentity, ProcessManager, ServiceChange,
-    ServiceNeeds, StopMethod, format_failure, with_age_notice,
+    Declared, Error, FAILURE_LOG_LINES, ProcessManager, ServiceChange, ServiceNeeds, StopMethod,
+    format_failure, with_age_notice,
 };
 use crate::installation::install::{Install, resolve};
 use crate::system::mutex::MutexExt as _;

@@ -2,8 +2,9 @@
 //! order to change them.
 
 use super::{ExternalManager, ServiceStatus};
+use crate::process::identity::ProcessIdentity;
 use crate::process::launch::Launch;
-use crate::process::{Declared, Error, ProcessIdentity};
+use crate::process::{Declared, Error};
 use crate::storage::files;
 
 impl ExternalManager {

@@ -3,8 +3,9 @@
 use tokio::time::{Instant, sleep};
 
 use super::{ExternalManager, POLL_INTERVAL, ServiceStatus};
+use crate::process::Error;
+use crate::process::identity::ProcessIdentity;
 use crate::process::start_attempt::{Decision, StartAttempt};
-use crate::process::{Error, ProcessIdentity};
 
 impl ExternalManager {
     /// Waits for a new database process, and requests a start if the manager does not start one.

@@ -7,8 +7,9 @@ use tokio::time::Instant;
 
 use super::{ExternalManager, ServiceState, ServiceStatus};
 use crate::process::detect::{describe_move, detect_manager, serving_process};
+use crate::process::identity::ProcessIdentity;
 use crate::process::other_program::OtherProgram;
-use crate::process::{Error, ProcessIdentity, proc};
+use crate::process::{Error, proc};
 use crate::storage::files;
 
 /// How long a status that reports drift is cached. An operator is probably correcting it.

@@ -7,10 +7,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::stop_record::StopKind;
 use super::{EXIT_POLL_INTERVAL, ExternalManager, ServiceStatus};
 use crate::installation::start_lock;
+use crate::process::identity::ProcessIdentity;
 use crate::process::systemd::stop_guard::StopGuard;
-use crate::process::{
-    Error, ProcessIdentity, ProcessManager as _, StopMethod, StopSignal, subprocess,
-};
+use crate::process::{Error, ProcessManager as _, StopMethod, StopSignal, subprocess};
 use crate::storage::files::{self, io_context};
 
 impl ExternalManager {

@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::process::{Error, ProcessIdentity};
+use crate::process::Error;
+use crate::process::identity::ProcessIdentity;
 use crate::storage::{files, json_file};
 use crate::system::boot_clock;
 

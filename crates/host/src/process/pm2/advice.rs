@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 
 use super::pm2_daemon;
-use crate::process::systemd::shell_quote;
 use crate::storage::{files, guarded};
+use crate::system::shell::shell_quote;
 
 /// Follows every suggestion that restarts a running database.
 pub(super) const DRAIN_FIRST: &str = "That restarts the database, so first drain the node, which keeps Aegis's \

@@ -41,13 +41,14 @@ pub(crate) use self::program::started_binary;
 pub use self::recreate::Recreation;
 pub use self::stored::{App, StoredApp};
 use super::external::{ServiceBackend, ServiceState, ServiceStatus, run, run_unchecked};
+use super::identity::ProcessIdentity;
 use super::launch::Launch;
 use super::launch_inputs::LaunchInputs;
 use super::relocation::Relocation;
-use super::systemd::shell_quote;
-use super::{Declared, Error, ProcessIdentity, ServiceChange, proc};
+use super::{Declared, Error, ServiceChange, proc};
 use crate::installation::install::Install;
 use crate::storage::files;
+use crate::system::shell::shell_quote;
 
 /// Running `pm2` costs a large fraction of a CPU second, so its status is cached for a long time.
 /// In between, the process is checked through `/proc`.

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::stored::set;
 use super::{App, Pm2};
-use crate::process::systemd::shell_quote;
+use crate::system::shell::shell_quote;
 
 /// Returns what PM2 itself executes.
 pub(super) fn executable_of(entry: &Value) -> &Path {

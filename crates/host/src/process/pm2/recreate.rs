@@ -14,8 +14,8 @@ use super::edits::Comparison;
 use super::program::first_word;
 use super::{App, Pm2, StoredApp, kill_timeout};
 use crate::installation::install::{Install, resolve};
-use crate::process::systemd::shell_quote;
 use crate::storage::files;
+use crate::system::shell::shell_quote;
 
 /// Fails unless PM2's parser finds the application in the file, and its program exists.
 const FILE_CHECK: &str = r#"node -e "const [,pm2,file,name]=process.argv,all=require(path.join(fs.realpathSync(pm2),\"../../lib/Common\")).parseConfig(fs.readFileSync(file),file),app=[all.apps||all].flat().find(it=>it.name==name);/ /.test(app.script)||fs.accessSync(path.resolve(app.cwd||\".\",app.script))" "$(command -v pm2)" "$0""#;

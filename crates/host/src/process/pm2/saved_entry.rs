@@ -11,7 +11,8 @@ use serde_json::Value;
 use super::program::{binary_of, copy_binary};
 use super::{App, Pm2, dump, kill_timeout};
 use crate::installation::install::Install;
-use crate::process::{ChangeError, ProcessIdentity, ServiceChange};
+use crate::process::identity::ProcessIdentity;
+use crate::process::{ChangeError, ServiceChange};
 use crate::storage::files;
 
 /// Changes whenever the loaded entry or the saved one may have.

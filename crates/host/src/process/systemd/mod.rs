@@ -35,6 +35,7 @@ use super::relocation::Relocation;
 use super::{Declared, Error, ServiceChange, proc};
 use crate::installation::install::Install;
 use crate::storage::files;
+use crate::system::shell::shell_quote;
 
 /// The daemon creates these units again after every stop. See `stop_unit`.
 pub(crate) const SECRETS_UNIT_PREFIX: &str = "aegis-updates-secrets-";
@@ -277,17 +278,6 @@ pub fn drop_in_command(unit: &str, name: &str, settings: &str) -> String {
         "mkdir -p {directory} && printf '%s\\n' '[Service]' {} >> {directory}/{name}.conf && systemctl daemon-reload",
         lines.join(" ")
     )
-}
-
-/// Quotes `word` for a POSIX shell, unless it needs no quoting.
-pub fn shell_quote(word: &str) -> String {
-    let is_plain =
-        |character: char| character.is_ascii_alphanumeric() || "/._-=:,@+".contains(character);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
 }
 
 /// Parses a systemd time span such as `1min 30s`. Returns `None` for `infinity`.

@@ -9,9 +9,9 @@ use aegis_updates_core::host_machine::{Failure, FailureKind};
 
 use super::next::{NextStart, Source};
 use crate::process::pm2::Recreation;
-use crate::process::systemd::shell_quote;
 use crate::process::{self, Hidden};
 use crate::storage::files;
+use crate::system::shell::shell_quote;
 
 const MOVE_ADVICE: &str = "Revert the edit, or see docs/reference/settings.md to move the node";
 

@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use super::ecosystem;
 use super::messages::{Note, Refusal};
-use crate::adapter::aegis::command_line::{CommandLine, DEFAULT_PORT};
 use crate::helper::Job;
 use crate::helper::file_jobs::Location;
 use crate::helper::new_directory::NewDirectory;
 use crate::installation::install::resolve;
+use crate::process::command_line::{CommandLine, DEFAULT_PORT};
 use crate::process::launch::Launch;
 use crate::process::pm2::ecosystem::Evaluation;
 use crate::process::pm2::{App, StoredApp};

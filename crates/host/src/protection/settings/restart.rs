@@ -2,8 +2,9 @@
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_core::edit_phase::{Direction, EditPhase, Moment};
 use aegis_updates_core::host_machine::{Failure, Work};
-use aegis_updates_core::settings::{Direction, Edit, EditPhase, Moment};
+use aegis_updates_core::settings::Edit;
 
 use super::ecosystem::set_baseline;
 use super::messages::Refusal;

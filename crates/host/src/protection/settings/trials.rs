@@ -3,21 +3,22 @@
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::host::DataHost as _;
 use aegis_updates_core::data::layout::Storage;
-use aegis_updates_core::data::reasons::{Action, Hold};
+use aegis_updates_core::data::reasons::{Action, Objection};
 use aegis_updates_core::data::trial::{Files, Trial, TrialOutcome};
 use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_core::edit_phase::{Direction, EditPhase};
 use aegis_updates_core::host_machine::{DataTask, Failure};
-use aegis_updates_core::settings::{Direction, Edit, EditPhase};
+use aegis_updates_core::settings::Edit;
 
 use super::messages::Note;
 use super::next::is_same_directory;
 use super::{NextStart, Source};
-use crate::adapter::aegis::command_line::with_data_dir;
 use crate::helper::Job;
 use crate::helper::file_jobs::Location;
 use crate::helper::sandbox::EMPTY_DATA_DIR;
 use crate::helper::trial::Step;
 use crate::process::Declared;
+use crate::process::command_line::with_data_dir;
 use crate::process::launch::Launch;
 use crate::protection::session::Session;
 use crate::storage::files::run_blocking;
@@ -91,15 +92,15 @@ impl Session<'_> {
     }
 
     /// Adds the edit to a refusal that it may have caused.
-    pub(in crate::protection) fn explain(&self, task: &DataTask, hold: Hold) -> Failure {
-        let is_from_trial = match &hold {
-            Hold::DoesNotStart { .. } | Hold::Failed(Unknown::Blind { .. }) => true,
-            Hold::WouldLose { action, .. } => {
+    pub(in crate::protection) fn explain(&self, task: &DataTask, objection: Objection) -> Failure {
+        let is_from_trial = match &objection {
+            Objection::DoesNotStart { .. } | Objection::Failed(Unknown::Blind { .. }) => true,
+            Objection::WouldLose { action, .. } => {
                 matches!(action, Action::Restart | Action::BadRelease)
             }
             _ => false,
         };
-        let mut failure = Failure::from(hold);
+        let mut failure = Failure::from(objection);
         let suspicion = self.changed_start(task).and_then(NextStart::suspicion);
         if is_from_trial && let Some(suspicion) = suspicion {
             failure.detail = format!("{}; {suspicion}", failure.detail);
@@ -112,15 +113,15 @@ impl Session<'_> {
     pub(in crate::protection) async fn try_settings(
         &self,
         task: &DataTask,
-    ) -> Result<Option<String>, Hold> {
+    ) -> Result<Option<String>, Objection> {
         let can_try = !task.policy.skip_rehearsal && self.protector.adapter.as_aegis().is_ok();
         let Some(next) = self.changed_start(task).filter(|_| can_try) else {
             return Ok(None);
         };
         if self.layout().storage == Storage::Memory {
             let failure = self.start_failure(task, task.target, &next.launch).await;
-            if let Some(detail) = failure.map_err(Hold::NotRehearsed)? {
-                return Err(Hold::DoesNotStart { detail });
+            if let Some(detail) = failure.map_err(Objection::NotRehearsed)? {
+                return Err(Objection::DoesNotStart { detail });
             }
         }
         // The built-in supervisor gives the old binary its own settings back.

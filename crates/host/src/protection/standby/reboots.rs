@@ -5,7 +5,8 @@ use aegis_updates_core::data::outage::{Outage, SharedReboot};
 use aegis_updates_core::data::replication::Note;
 
 use super::record::RecordGuard;
-use crate::process::{ProcessIdentity, proc};
+use crate::process::identity::ProcessIdentity;
+use crate::process::proc;
 use crate::protection::carry::run_of;
 use crate::protection::peers::resolve_one;
 use crate::protection::sources::is_local;

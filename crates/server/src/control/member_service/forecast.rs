@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use aegis_updates_api::member::Preview;
 use aegis_updates_api::preview::deduct_skipped_waits;
-use aegis_updates_core::advice::forecast::{Forecast, STRANDED_WRITES};
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::version::Cluster;
+use aegis_updates_core::forecast::{Forecast, STRANDED_WRITES};
 use aegis_updates_core::plans::spec::{Kind, Spec};
 use aegis_updates_core::state_machine::state::State;
 use futures_util::future::join_all;

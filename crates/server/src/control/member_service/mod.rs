@@ -23,11 +23,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aegis_updates_api::member::Identity;
-use aegis_updates_core::advice::forecast::Forecast;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::data::copy::{CopyId, CopyInfo};
 use aegis_updates_core::fleet::view::Sample;
+use aegis_updates_core::forecast::Forecast;
 use aegis_updates_core::releases::repository::Repository;
 use aegis_updates_core::snapshots::Signed;
 use aegis_updates_core::state_machine::commands::UpdateAddresses;

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_host::adapter::aegis::command_line::CommandLine;
+use aegis_updates_host::process::command_line::CommandLine;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::launch::Launch;
 use aegis_updates_host::process::proc;

@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_host::process::detect::DetectedManager;
 use aegis_updates_host::process::pm2_shell_command;
-use aegis_updates_host::process::systemd::{self, drop_in_command, shell_quote};
+use aegis_updates_host::process::systemd::{self, drop_in_command};
 use aegis_updates_host::storage::files;
+use aegis_updates_host::system::shell::shell_quote;
 
 use super::discovery::RunningDatabase;
 

@@ -25,8 +25,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_host::adapter::aegis::Credentials;
-use aegis_updates_host::adapter::aegis::command_line::CommandLine;
 use aegis_updates_host::installation::install::Install;
+use aegis_updates_host::process::command_line::CommandLine;
 use aegis_updates_host::process::detect::DetectedManager;
 use aegis_updates_host::process::launch::Launch;
 use aegis_updates_host::process::{proc, systemd};

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_host::adapter::aegis::command_line::CommandLine;
+use aegis_updates_host::process::command_line::CommandLine;
 use aegis_updates_host::storage::files;
 use anyhow::bail;
 

@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
+use aegis_updates_host::binary::install::private_copy;
 use aegis_updates_host::binary::install::running::copy_running_binary;
-use aegis_updates_host::installation::{marker, private_link};
+use aegis_updates_host::installation::marker;
 use aegis_updates_host::process::detect::DetectedManager;
 use aegis_updates_host::process::proc::executes;
 use aegis_updates_host::storage::files;
@@ -30,7 +31,7 @@ pub struct DetectedNode {
 impl DetectedNode {
     /// Creates the node's own copy of a shared binary. Keeps a file that a daemon already manages.
     pub async fn copy_binary(&self, config: &Config) -> anyhow::Result<()> {
-        if private_link::replace_with_copy(&config.database.install())? {
+        if private_copy::replace_with_copy(&config.database.install())? {
             return Ok(());
         }
         let path = &config.database.install_path;

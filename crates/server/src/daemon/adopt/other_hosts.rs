@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::time::Duration;
 
 use aegis_updates_core::base::address::host_of;
-use aegis_updates_host::adapter::aegis::command_line::CommandLine;
+use aegis_updates_host::process::command_line::CommandLine;
 use aegis_updates_host::process::proc;
 use anyhow::{anyhow, bail};
 use serde::Deserialize;

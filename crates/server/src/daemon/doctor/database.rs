@@ -4,9 +4,8 @@ use std::path::Path;
 
 use aegis_updates_host::adapter;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
-use aegis_updates_host::process::pm2_shell_command;
-use aegis_updates_host::process::subprocess;
-use aegis_updates_host::process::systemd::shell_quote;
+use aegis_updates_host::process::{pm2_shell_command, subprocess};
+use aegis_updates_host::system::shell::shell_quote;
 
 use crate::config::Config;
 use crate::config::database::Manager;

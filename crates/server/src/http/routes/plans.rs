@@ -80,9 +80,8 @@ async fn simulate(call: Call, body: CreatePlan) -> Result<DryRunResponse, Proble
     let caution = rollback_preference::override_warning(&state, &spec);
     let outcomes = run_blocking(move || {
         let _permit = permit;
-        let run_scenario = |scenario| {
-            dry_run::simulate(&state, &healthy, &spec, scenario).map(DryRunOutcome::from)
-        };
+        let run_scenario =
+            |scenario| dry_run::simulate(&state, &healthy, &spec, scenario).map(describe_outcome);
         Fault::ALL
             .into_iter()
             .map(run_scenario)
@@ -189,5 +188,16 @@ async fn current_waits(call: &Call, is_local: bool) -> Result<Vec<Wait>, Problem
             )])
         }
         Err(unavailable) => Err(unavailable.into()),
+    }
+}
+
+fn describe_outcome(outcome: dry_run::Outcome) -> DryRunOutcome {
+    DryRunOutcome {
+        when: outcome.fault.description().to_owned(),
+        status: PlanStatus::from(&outcome.status),
+        runs: outcome.nodes_by_version,
+        away_most: outcome.max_out_of_rotation,
+        took_ms: outcome.duration_ms,
+        detail: outcome.detail,
     }
 }

@@ -4,7 +4,7 @@
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::records::{Records, Restore, Row};
 use aegis_updates_api::timestamp::rfc3339;
-use aegis_updates_core::snapshots::{Snapshot, Status};
+use aegis_updates_core::snapshots::{StateSnapshot, Status};
 use aegis_updates_core::state_machine::commands::RestoreState;
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::{managed_state, persistence};
@@ -23,7 +23,7 @@ async fn get(call: Call) -> Result<Records, Problem> {
     let current_state = call.read().await?.state;
     // Export the state as of the newest state snapshot if this member still has it, and otherwise
     // the current state.
-    let snapshot_state = call.api.core.fenced_state();
+    let snapshot_state = call.api.core.captured_state();
     let newest_snapshot_state =
         snapshot_state.filter(|(id, _)| current_state.snapshots.keys().next_back() == Some(id));
     let state = newest_snapshot_state.map_or_else(|| current_state.clone(), |(_, state)| state);
@@ -31,7 +31,7 @@ async fn get(call: Call) -> Result<Records, Problem> {
     let rows = managed_state::rows(&state).map_err(|error| internal_error(error.to_string()))?;
     let digest = persistence::digest_of(rows.clone());
     // Name the snapshot in the backup only if its committed digest matches the exported rows.
-    let has_digest = |snapshot: &&Snapshot| matches!(snapshot.status, Status::Committed { digest: committed, .. } if committed == digest);
+    let has_digest = |snapshot: &&StateSnapshot| matches!(snapshot.status, Status::Committed { digest: committed, .. } if committed == digest);
     let newest = current_state.snapshots.values().next_back();
     let row = |(key, value): (Vec<u8>, Vec<u8>)| Row {
         key: String::from_utf8_lossy(&key).into_owned(),

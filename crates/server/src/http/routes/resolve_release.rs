@@ -23,8 +23,8 @@ use aegis_updates_core::releases::repository::{Metadata, Repository};
 use aegis_updates_core::state_machine::approvals;
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_core::state_machine::validation::check_url;
-use aegis_updates_host::binary::fetch::peer_fetch::OFFSET_PAST_END;
 use aegis_updates_host::binary::inspect::InspectRequest;
+use aegis_updates_host::executor::peer_fetch::OFFSET_PAST_END;
 use aegis_updates_host::trust::VerifiedRepository;
 use semver::Version;
 

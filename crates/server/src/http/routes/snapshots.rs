@@ -38,7 +38,7 @@ async fn list(call: Call) -> Result<Snapshots, Problem> {
         approvals_needed: Some(snapshots::approvals_needed(state)),
         accepts_limits: state.head.version >= Cluster::THIRD,
         // Whether a snapshot in progress is blocking writes to the operator-managed state.
-        fenced: snapshots::fence(state).is_some(),
+        fenced: snapshots::blocking_snapshot(state).is_some(),
         // The current digest of that state.
         records: managed_state::digest(state).ok(),
         stale_ms: state_read.stale_ms,

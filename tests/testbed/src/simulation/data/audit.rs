@@ -7,7 +7,7 @@ use aegis_updates_core::data::OTHER_FILES;
 use aegis_updates_core::data::copy::CopyKind;
 use aegis_updates_core::data::procedure::{self, Prepared};
 use aegis_updates_core::data::reading::{Amount, Loss};
-use aegis_updates_core::data::reasons::{Finding, Hold};
+use aegis_updates_core::data::reasons::{Finding, Objection};
 use aegis_updates_core::host_machine::DataTask;
 
 use super::database::{CONVERTED_MODEL, OPAQUE_FILE, SERIES};
@@ -29,7 +29,7 @@ pub struct StepFacts {
 }
 
 impl ModelHost<'_> {
-    pub fn rehearse(&mut self, task: &DataTask) -> Result<Prepared, Hold> {
+    pub fn rehearse(&mut self, task: &DataTask) -> Result<Prepared, Objection> {
         self.host.data.step = StepFacts::default();
         let unsaved = self.host.data.unsaved;
         let result = complete(procedure::rehearse(self, task));
@@ -38,12 +38,12 @@ impl ModelHost<'_> {
                 self.host.data.check_rehearsal(task, unsaved);
                 self.host.data.check_forecast(&prepared.findings);
             }
-            Err(hold) => self.check_refusal(task, hold),
+            Err(objection) => self.check_refusal(task, objection),
         }
         result
     }
 
-    pub fn protect(&mut self, task: &DataTask) -> Result<Prepared, Hold> {
+    pub fn protect(&mut self, task: &DataTask) -> Result<Prepared, Objection> {
         let data = &mut self.host.data;
         data.step = StepFacts::default();
         data.promises
@@ -62,12 +62,12 @@ impl ModelHost<'_> {
                     && data.has_unsavable_record()
                     && data.running_delete.is_none()
             }
-            Err(hold) => self.check_refusal(task, hold),
+            Err(objection) => self.check_refusal(task, objection),
         }
         result
     }
 
-    pub fn verify(&mut self) -> Result<Vec<Finding>, Hold> {
+    pub fn verify(&mut self) -> Result<Vec<Finding>, Objection> {
         let data = &mut self.host.data;
         data.step = StepFacts::default();
         let (has_started, earlier) = (
@@ -92,7 +92,7 @@ impl ModelHost<'_> {
         match &result {
             // A daemon that was killed reports nothing.
             Ok(findings) if !self.is_killed => data.check_findings(findings, &earlier),
-            Err(Hold::Missing(losses)) => {
+            Err(Objection::Missing(losses)) => {
                 losses.iter().for_each(|it| data.check_missing(&it.model))
             }
             _ => {}
@@ -101,8 +101,8 @@ impl ModelHost<'_> {
     }
 
     /// A refusal names only losses that a restart by hand would have too.
-    fn check_refusal(&mut self, task: &DataTask, hold: &Hold) {
-        let Hold::WouldLose { losses, .. } = hold else {
+    fn check_refusal(&mut self, task: &DataTask, objection: &Objection) {
+        let Objection::WouldLose { losses, .. } = objection else {
             return;
         };
         let can_convert = self.can_convert(task);

@@ -9,7 +9,7 @@
 use aegis_updates_core::base::limits::RUN_STEP_MAX;
 use aegis_updates_core::snapshots::Status;
 use aegis_updates_core::state_machine::commands::{Apply as _, Class};
-use aegis_updates_core::state_machine::snapshots::fence;
+use aegis_updates_core::state_machine::snapshots::blocking_snapshot;
 
 use super::command_history::CommandHistory;
 use crate::simulation::oracle::Step;
@@ -36,7 +36,7 @@ pub fn check_stays_aborted(step: &Step<'_>, history: &CommandHistory) -> Result<
 
 /// Checks that the entry is not a fenced write, and that the fence has not outlived its deadline.
 pub fn check(step: &Step<'_>) -> Result<(), String> {
-    let Some(snapshot) = fence(step.after) else {
+    let Some(snapshot) = blocking_snapshot(step.after) else {
         return Ok(());
     };
     let Status::Fenced {

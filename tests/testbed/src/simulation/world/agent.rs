@@ -11,18 +11,19 @@ use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::base::limits::ISOLATED_AFTER;
+use aegis_updates_core::base::now::Now;
 use aegis_updates_core::fleet::intent::{Permit, PermitKind};
 use aegis_updates_core::fleet::node::Node;
 use aegis_updates_core::fleet::observation::{Database, Observation};
 use aegis_updates_core::fleet::spread::Spread;
 use aegis_updates_core::fleet::view::{Remarks, Sample};
 use aegis_updates_core::host_machine::{
-    Action, AppliedState, Effect, HealthProbe, Host as Machine, Input, Ledger, ManagerStatus, Now,
+    Action, AppliedState, Effect, HealthProbe, Host as Machine, Input, Ledger, ManagerStatus,
     advance,
 };
 use aegis_updates_core::plans::spec::DrainExpiry;
+use aegis_updates_core::plans::statement_watch::Watch;
 use aegis_updates_core::state_machine::commands::{AcceptPermit, Command};
-use aegis_updates_core::state_machine::statements::Watch;
 
 use super::caches::{Arrival, Barrier};
 use super::member::Daemon;

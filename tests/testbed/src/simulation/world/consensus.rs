@@ -201,7 +201,7 @@ impl World {
                 }
             }
             // If this entry began a state snapshot, compute the digest that the member will sign.
-            if let Some(id) = snapshots::fenced_at(&member.state, position.index) {
+            if let Some(id) = snapshots::captured_at(&member.state, position.index) {
                 snapshot_digests
                     .extend(managed_state::digest(&member.state).map(|digest| (id, digest)));
             }

@@ -5,7 +5,7 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::data::copy::CopyId;
 use aegis_updates_core::data::procedure::{self, Prepared, Purpose};
-use aegis_updates_core::data::reasons::{Finding, Hold};
+use aegis_updates_core::data::reasons::{Finding, Objection};
 use aegis_updates_core::host_machine::{
     DataCopy, DataEffect, DataOutcome, Failure, Input, LaunchConfig, Protection,
 };
@@ -106,7 +106,7 @@ impl World {
         }
     }
 
-    fn record_data_situations(&mut self, result: &Result<Vec<Finding>, Hold>) {
+    fn record_data_situations(&mut self, result: &Result<Vec<Finding>, Objection>) {
         let situation = |finding: &Finding| match finding {
             Finding::FewerRecords(_) => Some("a lower count is explained"),
             Finding::Restored { from, .. } if from.number().is_none() => {
@@ -122,8 +122,8 @@ impl World {
         };
         let situations = match result {
             Ok(findings) => findings.iter().filter_map(situation).collect(),
-            Err(Hold::WouldLose { .. }) => vec!["a loss is refused"],
-            Err(Hold::Missing(_)) => vec!["data is missing"],
+            Err(Objection::WouldLose { .. }) => vec!["a loss is refused"],
+            Err(Objection::Missing(_)) => vec!["data is missing"],
             Err(_) => vec!["a data check has no result"],
         };
         for situation in situations {
@@ -151,7 +151,7 @@ impl World {
             complete(procedure::before_start(host, binary, purpose))
         };
         let result = self.with_data(id, prepare).unwrap_or(Ok(()));
-        if matches!(result, Err(Hold::WouldLose { .. })) {
+        if matches!(result, Err(Objection::WouldLose { .. })) {
             self.coverage
                 .record_situation("a loss is refused after the stop");
         }
@@ -164,7 +164,7 @@ impl World {
             return Ok(());
         }
         let retired = self.with_data(id, |it| complete(procedure::retire_whole_copies(it, good)));
-        Ok(retired.unwrap_or(Ok(())).map_err(Hold::Failed)?)
+        Ok(retired.unwrap_or(Ok(())).map_err(Objection::Failed)?)
     }
 
     /// Checks the nodes that serve, and lets clients write.

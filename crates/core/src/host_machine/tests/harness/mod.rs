@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::ids::{Generation, PlanId};
+use crate::base::now::Now;
 use crate::fleet::intent::{Goal, Intent, Permit, PermitKind};
 use crate::fleet::node::ReportedResult;
 use crate::fleet::observation::{Database, IntentResult, Notice, Observation, Report};
@@ -17,7 +18,7 @@ use crate::fleet::view::Replication;
 use crate::host_machine::ledger::EffectOwner;
 use crate::host_machine::{
     Action, AppliedState, DataTask, Effect, EffectDone, Failure, HealthProbe, Host, Input,
-    LaunchConfig, Ledger, ManagerStatus, Now, Process, advance,
+    LaunchConfig, Ledger, ManagerStatus, Process, advance,
 };
 use crate::host_model::HostModel;
 use crate::plans::deadlines::Deadlines;

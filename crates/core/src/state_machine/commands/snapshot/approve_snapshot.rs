@@ -51,7 +51,7 @@ impl Apply for ApproveSnapshot {
         snapshot
             .reported_digests
             .insert(self.node.clone(), self.digest);
-        if let Some(signed) = self.signed.clone().filter(|_| snapshot.is_fenced()) {
+        if let Some(signed) = self.signed.clone().filter(|_| snapshot.blocks_writes()) {
             snapshot.signatures.insert(self.node.clone(), signed);
         }
         if let Status::Committed { digest, .. } = snapshot.status {

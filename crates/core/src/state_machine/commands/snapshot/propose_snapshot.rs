@@ -13,7 +13,7 @@ use crate::base::ids::{NodeName, SnapshotId};
 use crate::base::limits::{DATABASE_BACKUP_MAX, SNAPSHOT_WAIT_MAX, SNAPSHOTS_WAITING_MAX};
 use crate::base::version::Cluster;
 use crate::journal::fact::Fact;
-use crate::snapshots::{Snapshot, SnapshotLimits, Status};
+use crate::snapshots::{SnapshotLimits, StateSnapshot, Status};
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
@@ -108,7 +108,7 @@ impl ProposeSnapshot {
             .unwrap_or(u64::MAX)
             .min(timeout.0);
         state.head.snapshots_proposed += 1;
-        let snapshot = Snapshot {
+        let snapshot = StateSnapshot {
             id: SnapshotId(state.head.snapshots_proposed),
             epoch,
             proposer,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::digest::Digest;
 use crate::journal::fact::Fact;
-use crate::snapshots::{Snapshot, Status};
+use crate::snapshots::{StateSnapshot, Status};
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
@@ -26,7 +26,7 @@ impl Apply for PruneJournal {
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        let index_if_matching = |snapshot: &Snapshot| match snapshot.status {
+        let index_if_matching = |snapshot: &StateSnapshot| match snapshot.status {
             Status::Committed { chain, journal, .. } if chain == self.chain => Some(journal),
             _ => None,
         };

@@ -16,7 +16,7 @@ use super::sparse::PaxSparse;
 use super::{Content, LimitedReader, open, violation};
 use crate::binary::ArchiveFault;
 use crate::binary::fetch::source::RELEASE_MAX;
-use crate::binary::install::copy::{PACED_BATCH_SIZE, ThrottledWriter};
+use crate::storage::copy::{PACED_BATCH_SIZE, ThrottledWriter};
 use crate::storage::files;
 
 /// Unpacks `archive` into `directory`, which must be empty.

@@ -17,9 +17,9 @@ use aegis_updates_core::base::digest::Digest;
 use super::classify_error;
 use super::extract::extract;
 use crate::binary::error::staging_error;
-use crate::binary::install::copy::copy_contents;
 use crate::binary::{ArchiveFault, Error, elf, verify};
 use crate::installation::install::Install;
+use crate::storage::copy::copy_contents;
 use crate::storage::digests::digest_of;
 use crate::storage::{files, guarded};
 

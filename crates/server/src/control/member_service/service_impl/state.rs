@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use crate::control::member_service::MemberService;
 use crate::control::replica::millis;
 use crate::control::service::{
-    FencedState, JournalCursor, JournalError, StateService, Unavailable, WriteError, WriteRequest,
+    CapturedState, JournalCursor, JournalError, StateService, Unavailable, WriteError, WriteRequest,
 };
 use crate::control::watcher::Watcher;
 
@@ -77,7 +77,7 @@ impl StateService for MemberService {
     }
 
     /// Returns the state as it was when the latest state snapshot blocked writes.
-    fn fenced_state(&self) -> Option<FencedState> {
-        self.replica.published().fenced()
+    fn captured_state(&self) -> Option<CapturedState> {
+        self.replica.published().captured()
     }
 }

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, anyhow};
 use serde::Deserialize;
 
-use super::install::Install;
-use crate::adapter::aegis::command_line::CommandLine;
+use crate::installation::install::Install;
+use crate::process::command_line::CommandLine;
 use crate::storage::files;
 
 pub const DEFAULT_SOCKET: &str = "/run/aegis-updates/control.sock";

@@ -21,9 +21,11 @@ use futures_util::stream::{self, StreamExt as _};
 use hyper::body::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::download::{Downloaded, download_from, find_local};
-use super::fetch_error::FetchError;
-use super::source::{ArtifactSource, ByteCounter, FROM_MEMBER, Limits, RELEASE_MAX, Transfer};
+use crate::binary::fetch::download::{Downloaded, download_from, find_local};
+use crate::binary::fetch::fetch_error::FetchError;
+use crate::binary::fetch::source::{
+    ArtifactSource, ByteCounter, FROM_MEMBER, Limits, RELEASE_MAX, Transfer,
+};
 use crate::binary::{Client, Error, archive};
 use crate::cluster_link::{ClusterLink, Piece};
 use crate::storage::files;

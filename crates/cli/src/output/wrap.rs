@@ -65,3 +65,7 @@ fn wrap_words(text: &str, width: usize, indent: &str) -> Vec<String> {
     }
     lines
 }
+
+/// The column at which text is wrapped. Most terminals are at least this wide, and longer lines are
+/// hard to read.
+pub const WIDTH: usize = 100;

@@ -58,7 +58,7 @@ const OPTIONS: &[(&str, &str)] = &[
 ];
 
 /// Returns the message of an error response, followed by its remedy.
-pub(super) fn describe(problem: &Problem) -> String {
+pub(crate) fn describe(problem: &Problem) -> String {
     let own = REMEDIES.iter().find(|(code, _)| *code == problem.code);
     let remedy = own.map_or(problem.remedy.as_str(), |(_, remedy)| *remedy);
     if remedy.is_empty() {
@@ -69,7 +69,7 @@ pub(super) fn describe(problem: &Problem) -> String {
 
 /// Appends the library's name for each flag in `message`. Hosts report their advice as text, so it
 /// cannot be replaced.
-pub(super) fn name_options(message: String) -> String {
+pub(crate) fn name_options(message: String) -> String {
     let is_separator = |it: char| !it.is_ascii_alphanumeric() && it != '-';
     let names: Vec<String> = OPTIONS
         .iter()
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn every_remedy_is_for_a_code_of_the_api() {
-        let catalog = include_str!("../../docs/reference/error-codes.md");
+        let catalog = include_str!("../docs/reference/error-codes.md");
         for (code, _) in REMEDIES {
             assert!(catalog.contains(&format!("`{code}`")), "{code}");
         }

@@ -9,7 +9,7 @@ use tokio::process::Command;
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Returns a command for a system tool such as `ip` or `nft`.
-pub(super) fn tool_command(name: &str) -> Command {
+pub(crate) fn tool_command(name: &str) -> Command {
     let mut command = Command::new(name);
     command
         .env("PATH", PATH)
@@ -19,7 +19,7 @@ pub(super) fn tool_command(name: &str) -> Command {
 }
 
 /// Runs a tool, and returns its error output if it fails.
-pub(super) async fn run_tool(command: &mut Command) -> Result<(), Unknown> {
+pub(crate) async fn run_tool(command: &mut Command) -> Result<(), Unknown> {
     let output = command.output().await;
     let name = command.as_std().get_program().to_string_lossy();
     Err(Unknown::unavailable(match output {
@@ -30,7 +30,7 @@ pub(super) async fn run_tool(command: &mut Command) -> Result<(), Unknown> {
 }
 
 /// Runs `ip` with arguments that are separated by spaces.
-pub(super) async fn run_ip(arguments: &str) -> Result<(), Unknown> {
+pub(crate) async fn run_ip(arguments: &str) -> Result<(), Unknown> {
     run_tool(tool_command("ip").args(arguments.split(' '))).await
 }
 

@@ -5,9 +5,9 @@ use std::io::{IsTerminal as _, Write as _};
 
 use aegis_updates_api::cluster::Cluster;
 
-use super::term::note;
-use crate::Session;
 use crate::exit::Failure;
+use crate::output::term::note;
+use crate::session::Session;
 
 /// Asks a yes/no question. Returns an error unless the user answers yes.
 pub(crate) fn yes_no(session: &Session, question: &str) -> Result<(), Failure> {
@@ -68,7 +68,7 @@ fn prompt(question: &str, choices: &str) -> Result<String, Failure> {
     // Without a terminal, still print the question so that the user sees what `--yes` would
     // confirm.
     require_terminal().inspect_err(|_| note!("{question}"))?;
-    let question = super::term::sanitize(question);
+    let question = crate::output::term::sanitize(question);
     // Read the reply even if stderr is closed.
     let _ = write!(std::io::stderr(), "{question}{choices}");
     let mut line = String::new();

@@ -1,0 +1,82 @@
+//! The stored record of the settings with which the newest plan starts the database.
+
+use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::edit_phase::EditPhase;
+use aegis_updates_core::settings::Edit;
+use serde::{Deserialize, Serialize};
+
+use super::next::{NextStart, Source};
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Staged {
+    pub(super) plan: PlanId,
+    /// The plan has `--allow-drift`. Only its staging intent says so, and later steps read it here.
+    pub(super) allows_drift: bool,
+    /// The plan has restarted the database, so a further attempt is a retry.
+    pub(super) was_tried: bool,
+    pub(super) next: NextStart,
+    pub(super) phase: EditPhase,
+    /// Restores the settings with which the database last served.
+    pub(super) undo: Edit,
+}
+
+impl Staged {
+    /// `replaced` is the previous record, of this plan or an earlier one.
+    pub(super) fn new(
+        plan: PlanId,
+        allows_drift: bool,
+        next: NextStart,
+        replaced: Option<&Self>,
+    ) -> Self {
+        let edited = next.before.with(&next.edit);
+        let undo = Edit::between(&edited, &next.before);
+        let mut staged = Self {
+            plan,
+            allows_drift,
+            was_tried: false,
+            next,
+            phase: EditPhase::Staged,
+            undo,
+        };
+        if let Some(attempt) = replaced
+            && matches!(attempt.phase, EditPhase::Applied { .. })
+        {
+            staged.inherit_undo(attempt);
+        }
+        staged
+    }
+
+    /// Makes a rollback also undo the edit of an `attempt` after which the database never served.
+    /// Otherwise it would return to that attempt's settings, which may be what made it fail.
+    fn inherit_undo(&mut self, attempt: &Self) {
+        self.phase = attempt.phase.clone();
+        self.undo = self.undo.clone().followed_by(attempt.undo.clone());
+        // The rollback also resets the baseline against which later edits of PM2's file are found.
+        if let Source::Ecosystem {
+            earlier: baseline, ..
+        } = &mut self.next.source
+            && let Source::Ecosystem {
+                earlier: baseline_before_attempt,
+                ..
+            } = &attempt.next.source
+        {
+            baseline.clone_from(baseline_before_attempt);
+            if self.next.description.is_none() {
+                self.next.description = attempt.next.description.clone();
+            }
+        }
+    }
+
+    /// Whether a restart has an edit to apply, or a new baseline of the ecosystem file to record.
+    pub(super) fn has_change(&self) -> bool {
+        let has_file_changed = matches!(
+            &self.next.source,
+            Source::Ecosystem { earlier, current, .. } if earlier != current
+        );
+        self.next.description.is_some() || has_file_changed
+    }
+
+    pub(super) const fn is_ecosystem(&self) -> bool {
+        matches!(self.next.source, Source::Ecosystem { .. })
+    }
+}

@@ -1,0 +1,12 @@
+//! Quotes words for the commands that messages advise.
+
+/// Quotes `word` for a POSIX shell, unless it needs no quoting.
+pub fn shell_quote(word: &str) -> String {
+    let is_plain =
+        |character: char| character.is_ascii_alphanumeric() || "/._-=:,@+".contains(character);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}
